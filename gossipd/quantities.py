@@ -23,6 +23,11 @@ def data_size(count: float) -> str:
     return f"{count / 1e9:.1f} GB"
 
 
+def factor_in_words(factor: float) -> str:
+    """Describe the factor by which `scaffold` shortens a script's steps."""
+    return f"scaled by {factor:.2f}, to keep the joint model steady (gossipd manual algorithms)"
+
+
 def plan_in_words(plan: ExchangePlan) -> str:
     """Describe how gossipd compresses and schedules the exchanges of a model on a slow connection:
     '2.5 bits a weight every 2 rounds, overlap of 9 steps'.

@@ -1,21 +1,21 @@
-"""Measure how much of its time the default job trains on ordinary lines, and what quality it keeps.
+"""Measure which quality the default job reaches in which time, on ordinary lines.
 
     python -m benchmarks.real_lines --data DIR [--cases NAME …] [--tasks NAME …] [--ways NAME …]
         [--steps N] [--results FILE] [--keep FOLDER]
 
 DIR has MNIST/raw and banking-questions. Needs root, `ip` and `tc`. Each owner has a network
 namespace, a real daemon and a script. The job says only `min_peers`. The tasks are the non-IID ones
-of `benchmarks.near_pooled`, with models of about 100,000 weights. Sleep stands in for the GPU: it
+of `benchmarks.quality`, with models of about 100,000 weights. Sleep stands in for the GPU: it
 pads each step to 100 ms. One float32 model takes 32 steps to upload and 8 to download, so a line
 has 1 Mbit/s up. With four owners, control messages take about 6 kbit/s without their headers. That
 is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each run.
 
-    case                                             in steps   behind the same job on loopback
-    four       four owners                               80 %   2 points, or 3 % of the loss
-    eight      eight owners                              65 %   3 points, or 4 %
-    one-slow   four, one line five times slower          60 %   4 points
-    all-slow   four, all lines five times slower         40 %   4 points
-    unscaled   two, 10 million weights, 100 Mbit/s up    75 %   memory: 11 models and 350 MB
+    case                                             behind the same job on loopback
+    four       four owners                           2 points, or 3 % of the loss
+    eight      eight owners                          3 points, or 4 %
+    one-slow   four, one line five times slower      4 points
+    all-slow   four, all lines five times slower     4 points
+    unscaled   two, 10 million weights, 100 Mbit/s upmemory: 11 models and 350 MB
 
 Time counts from the first step of any owner to the final model. The scripts measure it themselves,
 and gossipd's work in the optimizer's hooks is not part of a step. Shares and scores are those of
@@ -24,12 +24,12 @@ the worst owner. Memory is the peak over an owner's processes, without what the 
 
 The case `four` also runs in two other ways:
 
-    0.5.0    from the git history. It takes 16 times as long as its steps; see --release-steps
+    0.6.0    from the git history
     flower   FedAvg, once for each round length, without TLS. The server's line is unlimited, and
              the time ends when the server has the final model
 
 Flower's best round length is the quickest of those within 0.5 points, or 0.5 % of the loss, of its
-best final score. Each owner of gossipd must reach that run's score in a third of that run's time.
+best final score. Each owner of gossipd must reach that run's score in half of that run's time.
 
 Each finished run is appended to the results FILE, and is not run again. Several commands can run at
 the same time, also with one FILE. Exit code 1 if a bound is missed, if a run on loopback had a

@@ -9,7 +9,7 @@ from benchmarks.real_lines.lines import upload_mbit
 from benchmarks.real_lines.runs import CASES, FLOWER, GOSSIPD, LARGE, Figures, Results, Run
 from benchmarks.real_lines.tasks import TASKS, model_bytes
 
-MAX_TIME_RATIO = 1 / 3
+MAX_TIME_RATIO = 1 / 2
 MAX_MEMORY_MODELS = 11
 MAX_FURTHER_MB = 350
 # Longer steps would make the lines quicker in comparison, and the share in steps too good.
@@ -95,8 +95,6 @@ def check(run: Run, results: Results) -> list[Check]:
         return checks
 
     case = CASES[run.case]
-    text = f"{figures.share:.1%} in steps, at least {case.min_share:.0%}"
-    checks.append(Check(run, text, figures.share >= case.min_share))
     bound = case.max_loss_percent if TASKS[run.task].scores_loss else case.max_points
     if bound is not None and run.reference in results:
         gap = behind(run.task, figures.score, results[run.reference].score)

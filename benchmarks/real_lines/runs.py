@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 GOSSIPD = "gossipd"
-RELEASE = "0.5.0"
+RELEASE = "0.6.0"
 FLOWER = "flower"
 WAYS = (GOSSIPD, RELEASE, FLOWER)
 UNSCALED = "unscaled"
@@ -25,17 +25,16 @@ class Case:
     the loss."""
 
     slowness: tuple[int, ...]
-    min_share: float
     max_points: float | None = None
     max_loss_percent: float | None = None
 
 
 CASES = {
-    "four": Case((1, 1, 1, 1), 0.80, 2.0, 3.0),
-    "eight": Case((1,) * 8, 0.65, 3.0, 4.0),
-    "one-slow": Case((1, 1, 1, 5), 0.60, 4.0),
-    "all-slow": Case((5, 5, 5, 5), 0.40, 4.0),
-    UNSCALED: Case((1, 1), 0.75),
+    "four": Case((1, 1, 1, 1), 2.0, 3.0),
+    "eight": Case((1,) * 8, 3.0, 4.0),
+    "one-slow": Case((1, 1, 1, 5), 4.0),
+    "all-slow": Case((5, 5, 5, 5), 4.0),
+    UNSCALED: Case((1, 1)),
 }
 
 

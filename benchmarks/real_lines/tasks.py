@@ -1,4 +1,4 @@
-"""The tasks of `benchmarks.near_pooled`, each with a model of at least 100,000 weights.
+"""The tasks of `benchmarks.quality`, each with a model of at least 100,000 weights.
 
 A line is scaled with its model. With fewer weights, it would be slower than 1 Mbit/s, and headers
 and control messages would decide the result. The learning rates stay those of the narrow models.
@@ -15,9 +15,9 @@ from pathlib import Path
 from torch import Tensor, nn
 from torch.optim import SGD
 
-from benchmarks.near_pooled import tasks as narrow
-from benchmarks.near_pooled.records import BANK_OWNERS
-from benchmarks.near_pooled.tasks import Script
+from benchmarks.quality import tasks as narrow
+from benchmarks.quality.records import BANK_OWNERS, measurements, pictures
+from benchmarks.quality.tasks import Script
 from benchmarks.real_lines.runs import LARGE, Run
 
 
@@ -27,28 +27,21 @@ def wide_cnn(norm: Callable[[int], nn.Module] = nn.Identity) -> nn.Module:
     return nn.Sequential(*convolutions, nn.Linear(400, 256), activation, nn.Linear(256, 10))
 
 
-def wide_gru() -> nn.Module:
-    """The GRU for digits, with a state of 170 values in place of 32."""
-    model = narrow.Recurrent()
-    model.gru = nn.GRU(28, 170, batch_first=True)
-    model.head = nn.Linear(170, 10)
-    return model
-
-
 MODELS: dict[str, Callable[[], nn.Module]] = {
     "words": narrow.bag_of_words,
     "cnn": wide_cnn,
     "batch-norm": partial(wide_cnn, nn.BatchNorm2d),
     "transformer": partial(narrow.Transformer, 72),
-    "gru": wide_gru,
-    "regression": partial(narrow.mlp, 320),
-    "sgd": wide_cnn,
+    "disjoint": partial(narrow.perceptron, 784, 128),
 }
 TASKS = {name: replace(narrow.TASKS[name], model=model) for name, model in MODELS.items()}
+TASKS["disjoint"] = replace(TASKS["disjoint"], load=partial(pictures, classes=1, side=28))
 # Ten million weights. Sleep stands in for the GPU, so a step must leave the core free for most of
 # its 100 ms. AdamW alone would take them all.
-TASKS[LARGE] = replace(
-    TASKS["regression"],
+TASKS[LARGE] = narrow.Task(
+    measurements,
+    loss=nn.functional.mse_loss,
+    scores_loss=True,
     model=partial(narrow.mlp, 3162),
     optimizer=lambda model, rate: SGD(model.parameters(), rate),
     rate=1e-4,

@@ -15,7 +15,7 @@ from pathlib import Path
 from torch import Tensor, nn
 from torch.optim.optimizer import register_optimizer_step_pre_hook
 
-from benchmarks.near_pooled.tasks import Script
+from benchmarks.quality.tasks import Script
 from benchmarks.real_lines.tasks import weights_of
 
 

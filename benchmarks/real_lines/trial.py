@@ -19,7 +19,7 @@ from typing import Any
 
 from benchmarks.helpers.namespaces import Host
 from benchmarks.helpers.round_costs import SAMPLE_S, Owner, with_program
-from benchmarks.large_model import RELEASE_COMMIT, ROOT
+from benchmarks.quality.__main__ import RELEASE_COMMIT, ROOT
 from benchmarks.real_lines.lines import UPLOAD_STEPS, open_lines, upload_mbit, uploaded_mb
 from benchmarks.real_lines.programs import START, Setup
 from benchmarks.real_lines.runs import CASES, FLOWER, LARGE, RELEASE, Figures, Run
@@ -109,7 +109,7 @@ def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) ->
 
 
 def _unpack_release(folder: Path) -> Path:
-    """Unpack 0.5.0 without its benchmarks, which would hide this one."""
+    """Unpack 0.6.0 without its benchmarks, which would hide this one."""
     folder.mkdir()
     archive = subprocess.check_output(["git", "-C", ROOT, "archive", RELEASE_COMMIT])
     command = ["tar", "-x", "--anchored", "--exclude=benchmarks", "-C", str(folder)]

@@ -204,6 +204,8 @@ def _reported(row: StoredRound) -> str:
 
 def _mixed(row: StoredRound) -> str:
     """Format how many neighbours' models were averaged in a round, as in "3 of 4"."""
+    if later := row.get("exchange_round"):
+        return f"in {later}"
     mixed = row.get("mixed")  # missing in rounds that an older version stored
     return f"{'?' if mixed is None else mixed} of {row.get('neighbours', '?')}"
 

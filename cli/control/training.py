@@ -18,7 +18,7 @@ from cli.control.runs import roster
 from cli.tables import DASH, number, pairs, percent, size, table
 from daemon.job.life import State
 from gossipd.api.releases import has_key, with_defaults
-from gossipd.quantities import counted, plan_in_words
+from gossipd.quantities import counted, factor_in_words, plan_in_words
 from gossipd.tasks.metrics import METRICS, shown, title_of
 from learner.metadata.model_figures import OTHER, TOO_GOOD
 
@@ -180,10 +180,13 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
+    factor = time.get("step_factor", 1.0)  # an older daemon has none
     return [
         ("in steps", f"{100 * time['steps_share']:.0f} % of the time, in the last {rounds}"),
         ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
         ("plan", plan_in_words(time["plan"]) if time["plan"] else None),
+        ("steps", factor_in_words(factor) if factor < 1 else None),
+        ("whole models", time.get("upgrade") or None),
         ("limited by", f"{time['limit']}; {time['advice']}" if time["limit"] else None),
         ("left out", time["too_slow"] or None),
     ]

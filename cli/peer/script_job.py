@@ -17,6 +17,7 @@ series of runs that a script makes from one template.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from gossipd.api.approval import ShownJob
@@ -52,7 +53,7 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
     # What the job's file said about the length of the run. "is_assumed" is true if an earlier
     # release has posted the job without storing that. Older daemons lack the key.
     length = shown.get("written_length")
-    if template == as_submitted(job):
+    if _is_template(shown, job):
         return
     # Whether the daemon knows exactly what the job's file said, so that the comparison above is
     # final.
@@ -66,6 +67,21 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
     if not length and not _is_planned_from_template(shown):
         job = replace(_as_planned(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
+
+
+def _is_template(shown: ShownJob, job: Job) -> bool:
+    """Return whether `job` is the file that this peer has submitted."""
+    template = shown.get("template")
+    if template is None or (job.names_graph and shown.get("mixes_with_all")):
+        return False
+    # The template also has the keys of the length that the file has left open.
+    length: Mapping[str, object] = shown.get("written_length") or {}
+    training = {
+        key: value
+        for key, value in template["training"].items()
+        if key not in length or length[key] is not None
+    }
+    return {**template, "training": training} == as_submitted(replace(job, names_graph=False))
 
 
 def _may_be_file_of(shown: ShownJob, job: Job) -> bool:

@@ -160,6 +160,8 @@ def _partners(answer: ShownJob) -> str:
     sentences = []
     if sends_gradients(answer["job"]) and not answer.get("sums"):
         sentences.append(f"{ONLY_PARTNERS}.")
+    if answer.get("mixes_with_all"):
+        sentences.append("Up to 16 members that train are all partners of each other.")
     if answer.get("has_plan"):
         sentences.append("Members that may train get the times of your steps and transfers.")
     return " ".join(sentences)

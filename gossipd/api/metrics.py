@@ -72,10 +72,14 @@ class RoundMetrics(RoundFigures):
     step_scale: NotRequired[
         Annotated[float, "the factor by which their change was scaled for that"]
     ]
-    steps_s: NotRequired[
-        Annotated[float, "a script's seconds in its steps since the last exchange"]
-    ]
+    steps_s: NotRequired[Annotated[float, "a script's seconds in the round's steps"]]
     plan: NotRequired[Annotated[ExchangePlan, "unless it is that of a job without a plan"]]
+    step_factor: NotRequired[Annotated[float, "by which `scaffold` has shortened the steps"]]
+    exchange_round: NotRequired[
+        Annotated[
+            int, "if this round had no exchange: the later round whose exchange has its steps"
+        ]
+    ]
 
 
 class StoredRound(RoundMetrics):

@@ -77,6 +77,8 @@ class FitCorrection:
 
     def __init__(self, *, why_off: str = "") -> None:
         """`why_off` is the reason why the correction is switched off, or '' if it is on."""
+        self.step_factor = 1.0
+        self.optimizer_kind = ""
         self.why_uncorrected = why_off or NO_EXAMPLES
         """Why the gradients cannot be corrected; '' once the early fit has matched all weights. The
         learner shows this reason to the peer's owner.
@@ -175,6 +177,7 @@ class FitCorrection:
         # The optimizer's first step has already begun, so the correction must join that step.
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
+        correction.step_factor = self.step_factor if self._is_wanted else 1.0
         correction.join_step(optimizer)
         self._fit_optimizer = _FitOptimizer(optimizer, weights, matching, correction)
         return ""
@@ -239,6 +242,7 @@ class FitCorrection:
 
         # Step 3: store the gradient in the order of the arrays. Unmatched arrays get zeros.
         self._matches = matches
+        self.optimizer_kind = fitted.correction.optimizer_kind
         array_places = _slices([array.size for array in start])
         self._mean = np.zeros(array_places[-1].stop, np.float32)
         for match, place in zip(matches, weight_places, strict=True):

@@ -90,7 +90,7 @@ class RateScaler:
         """
         optimizers = self._optimizers
         self._factor = 1.0
-        if optimizers is None or not all(map(_is_proportional, optimizers.with_wrappers)):
+        if optimizers is None or not all(map(is_proportional, optimizers.with_wrappers)):
             return
         trained = {id(weight) for weight in parameters if weight.requires_grad}
         if not trained <= weights_in(optimizers.all):
@@ -165,7 +165,7 @@ class StepScaler:
         return factor
 
 
-def _is_proportional(optimizer: Any) -> bool:
+def is_proportional(optimizer: Any) -> bool:
     optimizer_type = type(optimizer)
     return (
         optimizer_type.__module__.startswith("torch.optim")

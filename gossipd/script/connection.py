@@ -108,7 +108,7 @@ class Connection:
             self._channel.close()
         self.attachment = None
 
-    def receive(self, *, wait: bool) -> Message | None:
+    def receive(self, *, wait: bool, together: bool = False) -> Message | None:
         """Return the learner's next message. With `wait`, all processes call this and get the
         message. Without it, the result is None if nothing has arrived."""
         message = None
@@ -117,9 +117,12 @@ class Connection:
                 message = preemption.receive(channel, QUIET_S if wait else 0.0)
                 if message is None and wait:
                     message = self._wait_and_explain(channel)
+                elif message is None and together and preemption.is_preempted():
+                    message = {"kind": "finish", "reason": preemption.REASON}
             except ChannelClosed:
                 message = {"kind": "closed"}
-        return self._ranks.share(message) if wait else message
+        # All processes are here if they wait, or have agreed to look `together`.
+        return self._ranks.share(message) if wait or together else message
 
     def _wait_and_explain(self, channel: JsonChannel) -> Message:
         """Wait for the next message, and print each new reason for the wait. Raises

@@ -53,6 +53,7 @@ from gossipd.script.lookahead import Lasting, Lookahead
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import Segments
+from gossipd.script.step_scale import ScaledRates, kind_of
 from gossipd.script.tensors import is_distributed, local_part, own_part
 
 if TYPE_CHECKING:
@@ -95,6 +96,8 @@ class WholeTurnCorrection(Protocol):
 
     why_uncorrected: str
     """Why the gradients cannot be corrected; '' if they can."""
+    step_factor: float
+    optimizer_kind: str
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """See `GradientCorrection`."""
@@ -113,6 +116,10 @@ class GradientCorrection:
         self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
     ) -> None:
         """`parameters` returns the exchanged parameters, in the order of the shared vector."""
+        self.step_factor = 1.0  # multiplies the steps that are corrected
+        self.optimizer_kind = ""  # in the last turn (`gossipd.script.step_scale`)
+        self._optimizers = optimizers
+        self._rates = ScaledRates()
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
@@ -162,6 +169,7 @@ class GradientCorrection:
                 slot.steps -= count
         # True if any parameter in any process has had a step.
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
+        self.optimizer_kind = kind_of(self._optimizers) if has_steps else ""
         if has_steps:
             self._zero_stale_sums()
             self._divide_into(out)
@@ -173,6 +181,7 @@ class GradientCorrection:
 
     def end(self) -> None:
         """Leave the gradients as they are until the next turn, and free the memory."""
+        self._rates.restore()
         self._slots = {}
         self._groups = []
         self._skipped.clear()
@@ -186,6 +195,7 @@ class GradientCorrection:
         """Undo the lookahead for the values that the optimizer has not changed in this step. The
         script evidently keeps them fixed, for example with a learning rate of zero.
         """
+        self._rates.restore()
         while self._lookaheads:
             self._lookaheads.pop().take_back()
 
@@ -206,6 +216,7 @@ class GradientCorrection:
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
             return
+        self._rates.scale(optimizer, self.step_factor)
         # A fused optimizer skips the step if `found_inf` is set. Count that in a tensor, because
         # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:

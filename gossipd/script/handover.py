@@ -215,7 +215,7 @@ class Handover:
         """
         return attachment.segments.sent if attachment.segments and self._has_lag else None
 
-    def take_correction(self, attachment: Attachment, *, is_zero: bool) -> None:
+    def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
         """At the start of a turn, load its correction, if the learner corrects gradients. `is_zero`
         is true if the learner has written no correction for this turn. The gradients are then only
         added up.
@@ -227,6 +227,7 @@ class Handover:
                 return
             parameters = self._trained.exchanged_parameters
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
+        self._correction.step_factor = step_factor
         segments = attachment.segments
         if segments is None:
             self._correction.begin_turn(None)
@@ -238,6 +239,11 @@ class Handover:
             # sums of the turn's gradients can be kept there only without a lag.
             in_place = None if self._has_lag else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
+
+    @property
+    def optimizer_kind(self) -> str:
+        """The kind of optimizer whose gradients the last snapshot has written."""
+        return "" if self._correction is None else self._correction.optimizer_kind
 
     def end_correction(self) -> None:
         """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""

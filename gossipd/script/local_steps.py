@@ -57,7 +57,9 @@ class LocalSteps:
         if turn.mu and self._optimizers is not None:
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
-        self._handover.take_correction(attachment, is_zero=not turn.corrected)
+        self._handover.take_correction(
+            attachment, is_zero=not turn.corrected, step_factor=turn.factor
+        )
         # In a turn by the clock, `share` is a factor for the learning rate. The scaler's hook is
         # added after the momentum's hook, which has to see the script's own rate.
         if turn.seconds:

@@ -50,6 +50,7 @@ class Turn:
     judges: bool = False
     norm: float = 0.0
     corrected: bool = False
+    factor: float = 1.0  # multiplies the corrected steps (`gossipd.script.step_scale`)
 
     @property
     def last_round(self) -> int:

@@ -154,6 +154,7 @@ class Turns:
             self._wait_for_learner()
         else:
             self._poll()
+            self._poll_between_rounds()
         is_done = self.has_done_turn()
         if self._is_attached:
             self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
@@ -327,13 +328,22 @@ class Turns:
             self._wait_for_learner()
         self._connection.send_progress(self.steps.taken)
 
-    def _receive(self, *, wait: bool) -> bool:
+    def _poll_between_rounds(self) -> None:
+        """Within a turn of several rounds, let all processes see a pause or a scheduler's signal
+        where a round ends."""
+        steps = self.steps
+        if not 0 < steps.taken < steps.per_turn or steps.taken % steps.per_round:
+            return
+        while self._state.phase is Phase.TRAINING and self._receive(wait=False, together=True):
+            self._wait_for_learner()
+
+    def _receive(self, *, wait: bool, together: bool = False) -> bool:
         """Handle the next message. Returns False if there is none, or it is too early for it."""
         # This time does not count as training. `held` is a message that came too early for the
         # state machine; it is tried again before any new message is read.
         with self.local.times.paused():
             if (event := self._state.held) is None:
-                if (message := self._connection.receive(wait=wait)) is None:
+                if (message := self._connection.receive(wait=wait, together=together)) is None:
                     return False
                 event = read_request(message)
             self._handle(event)
@@ -354,7 +364,9 @@ class Turns:
             case Snapshot():
                 self.local.before_snapshot(effect)
                 has_gradient = self._handover.snapshot(self._attachment, self.steps.per_turn)
-                self._connection.send("written", gradient=has_gradient)
+                self._connection.send(
+                    "written", gradient=has_gradient, optimizer=self._handover.optimizer_kind
+                )
             case Apply(changed, keeps_steps):
                 # `changed` has the ranges of the vector that the mixing has changed. None means
                 # that the whole model is replaced.

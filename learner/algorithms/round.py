@@ -16,6 +16,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import cached_property
+from itertools import accumulate
 from typing import Protocol, runtime_checkable
 
 from torch import Tensor
@@ -34,27 +36,39 @@ SCALAR = slice(0, 1)  # the only piece of a field with one value
 class GroupMean(Protocol):
     """The weighted mean of a round's messages, whatever their form."""
 
+    tracker_count: int | None
+    """How many of the messages that count have a tracker; None if only their mean is known."""
+
+    def own_tracker(self, part: slice) -> Tensor | None:
+        """Return a piece of this peer's tracker as it is in the mean; None if that is exact."""
+
     def read(self, field: Field, part: slice = SCALAR) -> Tensor:
         """Return a piece of a field other than the weights, float32 [n, k]."""
 
-    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return a piece of the mean weights, and what compression has not sent of this peer's
-        weights `own`. Compressed changes refer to `base`."""
+    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
+        """Return a piece of the mean weights, and of this peer's next weights. Its present ones
+        are `own`."""
 
 
 class MeanOfWhole:
     """The `GroupMean` in a mixed message, [n, m] or [m]."""
 
+    tracker_count: int | None = None
+
     def __init__(self, mixed: Vector, spans: Mapping[Field, slice]) -> None:
         self._mixed = mixed
         self._spans = spans
+
+    def own_tracker(self, part: slice) -> None:
+        """The mixing has added this peer's rounding error back."""
 
     def read(self, field: Field, part: slice = SCALAR) -> Tensor:
         values = read(self._mixed, shifted(part, self._spans[field].start))
         return values if values.dim() == 2 else values[None]
 
-    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        return read(self._mixed, part), own.new_zeros(())
+    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
+        mixed = read(self._mixed, part)
+        return mixed, mixed
 
 
 @runtime_checkable
@@ -77,6 +91,18 @@ class Round:
         """How many weights are exchanged, without the averaged buffers."""
         fragments = self.algorithm.fragments
         return fragments.values - fragments.exact
+
+    @cached_property
+    def tensor_sizes(self) -> list[int]:
+        """The sizes of the parameters that are exchanged."""
+        layout = self.algorithm.trainer.layout
+        sizes = [entry.values for entry in layout.entries[: layout.parameters] if entry.values]
+        # The exchanged ranges consist of whole tensors, so test only where a tensor ends.
+        return [
+            size
+            for size, end in zip(sizes, accumulate(sizes), strict=True)
+            if any(part.start < end <= part.stop for part in self.algorithm.exchanged_ranges)
+        ]
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the local steps of a round, and return the messages [n, m]. They are valid until

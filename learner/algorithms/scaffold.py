@@ -1,7 +1,7 @@
 """SCAFFOLD without a server: correct each gradient before the optimizer sees it.
 
 W is the mixing matrix, and a peer's *partners* are the neighbours that it averages with. The *gain*
-(0 to 1) scales a weight's correction, and *beta* scales its momentum. The *lookahead*, beta times
+(0 to 1) scales a tensor's correction, and *beta* scales the momentum. The *lookahead*, beta times
 momentum, is the move that the momentum adds in a round. Tensors have one row for each of n peers,
 and are processed in small *pieces* to save memory. A *weight* is a parameter of the model, except
 in "mixing weight", an entry of W. The algorithm's `memory` is a dictionary of named tensors that it
@@ -22,8 +22,9 @@ is a plain average, and keeps the bounds that scripts clamp to.
 
 Only the own gradient can resist c, and Adam follows even a tiny c at full speed. So c is capped,
 for each weight, at a multiple of |d|. Both c and the momentum come from the last round, and may be
-out of date. So `scaffold_evidence` adapts each weight's gain and beta in each round: they rise
-while c or the momentum helps that weight, and fall when it does not.
+out of date. So `scaffold_evidence` adapts the gains and beta in each round, and a model that swings
+gets shorter steps (`learner.job.damping`). SGD with shortened steps needs no cap, and has the
+largest beta.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -39,7 +40,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import replace
 from functools import lru_cache, partial
 
 import torch
@@ -50,17 +51,22 @@ from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, r
 from learner.algorithms.base import Algorithm, Memory, is_built_in
 from learner.algorithms.round import GroupMean, MeanOfWhole, Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
-    RISE,
-    Limits,
+    MAX_BETA,
+    Gains,
     judge_model,
-    update_beta,
-    update_gain,
 )
 from learner.job import settings as job
+from learner.job.damping import KINDS, SGD, Scaling
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
+from learner.job.plans import overlap_share
 from learner.model.fragments import take_to_cpu
 from learner.model.part import Part
-from learner.training.local_training import Correction, CorrectsGradients, LocalTraining
+from learner.training.local_training import (
+    Correction,
+    CorrectsGradients,
+    LocalTraining,
+    ScalesSteps,
+)
 
 # λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
 # other corrections no longer add up to zero; this error fades in about ten rounds. A smaller λ
@@ -84,18 +90,19 @@ SHARE_ERROR = 1e-4  # the rounding error allowed in a sum of mixing weights
 TINY = torch.finfo(torch.float32).tiny  # added to avoid log(0) and division by 0
 
 # The entries of the algorithm's memory. Those of HISTORY have one value for each of the w exchanged
-# weights, bfloat16 [n, w]; HISTORY gives their initial values:
+# weights, bfloat16 [n, w]; they begin at zero:
 # - "correction": c, before the cap and the gain;
-# - "gain", "beta": the factors of the correction and of the momentum;
 # - "momentum": the move of the mixed model in the last round.
 # The other entries are:
 # - "capped", [n, trained]: c after the cap and the gain, which the steps add to their gradients;
+# - "beta", bfloat16 [n, 1]. Its few bits hide most rounding differences between processors;
+# - "scaling", [1, 4]: the next turn's `Scaling`, with the index of its kind;
 # - "norm", [n, 1]: the norm with which the next mean gradient is compared;
 # - "round", [n, 1]: the last round that had a gradient;
 # - "start": the weights at the start of the round, until `apply`;
 # - "ahead.change": the change made by steps of the next round that were taken during the exchange;
 # - the entries of OF_THE_MESSAGE, and those that `judge_model` keeps for itself.
-HISTORY = {"correction": 0.0, "gain": RISE, "momentum": 0.0, "beta": 0.0}
+HISTORY = ("correction", "momentum")
 # The memory has these entries only from `snapshot` to `apply`. "gradient" is d, and "has_tracker"
 # is 1 or 0 for each peer. "tracker" occurs only in checkpoints of release 0.5.0.
 OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
@@ -156,6 +163,9 @@ class Scaffold(Algorithm):
         super().restore(state)
         # The tensors will be changed in place, and may be views of a checkpoint's file.
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
+        # Up to 0.6.0, each weight had a gain and a beta. The next exchange finds today's factors.
+        if self.memory.pop("gain", None) is not None:
+            self.memory["beta"] = torch.zeros_like(self.memory["beta"][:, :1])
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
         """Return a function that undoes the next mixing (if `mixes`), or the next local steps."""
@@ -164,15 +174,6 @@ class Scaffold(Algorithm):
         # The built-in steps change no tensor of the memory. So the base class's `state` is enough,
         # which does not clone these tensors.
         return partial(self.restore, super().state())
-
-
-@dataclass(frozen=True, slots=True)
-class Trackers:
-    """The result of mixing the trackers."""
-
-    mean: Tensor  # Wt, bfloat16 [n, trained]; zero where it is not used
-    share: Tensor  # the total mixing weight of the peers that sent a tracker, [n, 1]
-    is_used: Tensor  # 1 if the mean is used, else 0; [n, 1]
 
 
 class ScaffoldRound(Round):
@@ -218,6 +219,8 @@ class ScaffoldRound(Round):
         algorithm = self.algorithm
         self._begin(round - span + 1)
         self._corrected.correct_by(self._correction())
+        if isinstance(algorithm.trainer, ScalesSteps):
+            algorithm.trainer.scaling = scaling_in(algorithm.memory)
         algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
         gradient = self._corrected.take_mean_gradient()
 
@@ -228,7 +231,7 @@ class ScaffoldRound(Round):
             count = len(algorithm.scalars) + self._weight_count
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
-        tracker = self._own_tracker()
+        tracker = self.own_tracker()
         norm = norm_of(tracker[part] for part in pieces(0, self._weight_count))
         log_norm = has_tracker * (norm + TINY).log()
         # A derived class's own scalars come first, and are filled with zeros here.
@@ -264,9 +267,8 @@ class ScaffoldRound(Round):
         buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
         history = self._history()
         for place in places(self._weight_ranges):
-            beta = history["beta"][:, place.in_message]
             momentum = history["momentum"][:, place.in_message]
-            torch.mul(beta, momentum, out=buffers.lookahead[:, place.in_model])
+            torch.mul(memory["beta"].cpu(), momentum, out=buffers.lookahead[:, place.in_model])
         return buffers
 
     def _keep_gradient(self, gradient: Tensor, round: int) -> Tensor:
@@ -291,7 +293,7 @@ class ScaffoldRound(Round):
         }
         return has_tracker
 
-    def _own_tracker(self) -> Vector:
+    def own_tracker(self) -> Vector:
         """Return t = d + λc, or zeros for a peer whose gradient is not sound."""
         gradient = self.algorithm.memory["gradient"].cpu()
         correction_factor = KEPT * self.algorithm.memory["has_tracker"].cpu()
@@ -320,26 +322,54 @@ class ScaffoldRound(Round):
         momentum.
         """
         algorithm = self.algorithm
-        memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
-        is_incomplete = False
-        if "gradient" in algorithm.memory:
-            mean = MeanOfWhole(mixed, self._spans)
-            trackers, limits = self._survey(mean)
-            history = self._writable_history()
-            self._update(history, mean, trackers, limits)
-            memory |= history | limits.memory
-            # If this peer and all partners have sent a tracker, `share` is 1. So this is true if
-            # this peer has sent a tracker, and some partner has not.
-            is_incomplete = bool(
-                algorithm.memory["has_tracker"][0].cpu() > trackers.share[0] + SHARE_ERROR
-            )
-        else:
-            # This peer has no gradient, so it only averages its model.
+        if {"gradient", "correction"} & algorithm.memory.keys():
+            self.update(MeanOfWhole(mixed, self._spans))
+        else:  # a peer without gradients only averages its model, and needs no further memory
             self._put_model(mixed)
-            if "momentum" in memory:  # otherwise the next round would repeat this round's lookahead
-                memory["momentum"] = torch.zeros_like(memory["momentum"])
+            algorithm.incomplete_rounds = 0
+        algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
+
+    def update(self, mean: GroupMean) -> None:
+        """Take the mean weights, and compute the next turn's correction, momentum and scaling."""
+        algorithm = self.algorithm
+        memory = algorithm.memory
+        trainer = algorithm.trainer
+        has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
+        share = mean.read(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
+        mean_tracker, is_plausible = self._store_mean_tracker(mean)
+        mean_gradient = sample_of(self._weights_in(mean_tracker))
+        has_partner = self._has_partner(mean, mean_gradient, share)
+        is_used = is_plausible & has_partner
+        verdict = judge_model(
+            memory,
+            start=sample_of(memory["start"]),
+            momentum=sample_of(self._history()["momentum"]),
+            mean_gradient=mean_gradient.where(is_used, 0.0),
+        )
+        scaling = trainer.scaling if isinstance(trainer, ScalesSteps) else Scaling()
+        if not has_partner.all():
+            scaling = replace(scaling, kind="")
+        is_sgd = scaling.kind == SGD
+        beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
+
+        # A peer without a tracker, or without a usable mean, only lets its correction decay.
+        corrects = is_used * has_tracker
+        if not corrects.all():
+            mean_tracker.masked_fill_(corrects == 0, 0.0)
+        history = self._writable_history()
+        gains = self._update_vectors(
+            history, mean, mean_tracker, share * corrects, is_capped=not is_sgd
+        )
+        self._apply_gains(history["capped"], gains, has_partner)
+
+        is_incomplete = bool(has_tracker[0] > share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
-        algorithm.memory = memory
+        algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory
+        algorithm.memory["beta"] = beta.to(history["momentum"].dtype)
+        if isinstance(trainer, ScalesSteps):
+            algorithm.memory["scaling"] = _as_tensor(
+                scaling.after(float(verdict.cosine[0]), overlap_share(algorithm.settings))
+            )
 
     def _store_mean_tracker(self, mean: GroupMean) -> tuple[Tensor, Tensor]:
         """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
@@ -362,85 +392,67 @@ class ScaffoldRound(Round):
         geometric_norm = (mean.read(LOG_NORM) / (tracker_share + TINY)).exp()
         return mean_tracker, norm <= MAX_JUMP * geometric_norm
 
-    def _survey(self, mean: GroupMean) -> tuple[Trackers, Limits]:
-        """The first pass over the mixed message: read the mean tracker Wt, decide whether to use
-        it, and run the tests of the whole model (`judge_model`). These give the `Limits`: a factor
-        for all gains, and the largest beta.
-        """
-        memory = self.algorithm.memory
-        mean_tracker, is_plausible = self._store_mean_tracker(mean)
-        tracker_share = mean.read(HAS_GRADIENT)
-        is_sound = memory["has_tracker"].cpu() * is_plausible
-
-        # The remaining tests use only a sample of the weights. The correction would change by Σ_j
-        # W_ij (t_j − t_i) = Wt − share·t, where t = d + λc. If that is no more than a rounding
-        # error, this peer has mixed only with itself.
-        history = self._history()
-        kept_correction = KEPT * sample_of(history["correction"])
-        mean_gradient = sample_of(self._weights_in(mean_tracker))
-        correction_change = mean_gradient - tracker_share * (
-            sample_of(memory["gradient"]) + kept_correction
-        )
-        has_partner = correction_change.norm(dim=1) > ALONE * mean_gradient.norm(dim=1)
-        is_used = is_sound * has_partner[:, None]
-        limits = judge_model(
-            memory,
-            start=sample_of(memory["start"]),
-            momentum=sample_of(history["momentum"]),
-            correction=kept_correction + is_used * correction_change,
-            mean_gradient=is_used * mean_gradient,
-        )
-        # `_update` relies on Wt being zero for the peers that do not use it.
-        if not is_used.all():
-            mean_tracker.masked_fill_(is_used == 0, 0.0)
-        return Trackers(mean_tracker, tracker_share, is_used), limits
+    def _has_partner(self, mean: GroupMean, mean_gradient: Tensor, share: Tensor) -> Tensor:
+        """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
+        if mean.tracker_count is not None:
+            return torch.tensor([[mean.tracker_count > 1]])
+        own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
+        change = (mean_gradient - share * own).norm(dim=1, keepdim=True)
+        has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
+        return has_partner
 
     @torch.inference_mode()
-    def _update(self, history: Memory, mean: GroupMean, trackers: Trackers, limits: Limits) -> None:
-        """The second pass: change the model and the `history` in place. The `mean`
-        reads this peer's model, so each piece is read before it is written."""
+    def _update_vectors(
+        self,
+        history: Memory,
+        mean: GroupMean,
+        mean_tracker: Tensor,
+        share: Tensor,
+        *,
+        is_capped: bool,
+    ) -> Gains:
+        """Change the model and the `history` in place. The `mean` reads the model and the memory,
+        so each piece is read before it is written."""
         start = self.algorithm.memory["start"].cpu()
-        gradients = self.algorithm.memory["gradient"].cpu()
-        # The new correction is c ← λc + Wt − share·(d + λc). Sorted by d and c, that is Wt +
-        # gradient_factor·d + correction_factor·c. If Wt is not used, only c ← λc remains.
-        gradient_factor = -trackers.share * trackers.is_used
-        correction_factor = KEPT * (1 + gradient_factor)
+        gradients = self._gradient()
+        gains = Gains(self.tensor_sizes, len(start))
         for place, x in self._weight_pieces(mean):
             part = place.in_message
-            mixed_x, _ = mean.weights(part, start[:, part], x)
-            stored = {name: history[name][:, part] for name in HISTORY}
-            correction, gain, momentum, beta = (piece.to(x.dtype) for piece in stored.values())
-            mean_gradient = trackers.mean[:, place.in_model].to(x.dtype)
+            mixed, own = mean.weights(part, x)
+            history["momentum"][:, part] = mixed - start[:, part]
+            self._keep_mean(part, mixed)
+            x.copy_(own)
 
-            # 1. Take the mixed model. `drift` is how far this peer's steps have led away from it.
-            drift = x - mixed_x
-            x.copy_(mixed_x)
-            # 2. The mixed model's move in this round becomes the next momentum. `joint_step` is
-            # that move without the lookahead, so it is the part that the gradients have caused.
-            move = x - start[:, part]
-            joint_step = torch.addcmul(move, beta, momentum, value=-1)
-            update_beta(beta, momentum=momentum, mean_gradient=mean_gradient)
-            stored["beta"].copy_(beta.clamp_(max=limits.max_beta))
-            stored["momentum"].copy_(move)
-
-            # 3. Compute the next correction and its gain.
+            # c ← λc + Wt − share · t, with t as it is in the mean.
             gradient = gradients[:, part]
-            next_correction = torch.addcmul(mean_gradient, gradient, gradient_factor)
-            next_correction.addcmul_(correction, correction_factor)
-            update_gain(
-                gain,
-                correction=correction,
-                next_correction=next_correction,
-                drift=drift,
-                joint_step=joint_step,
-                own_gradient=gradient,
-                mean_gradient=mean_gradient,
-            )
-            stored["gain"].copy_(gain.mul_(limits.gain_factor))
-            stored["correction"].copy_(next_correction)
-            # 4. The next steps get the correction, limited to ±CAP·|d| and multiplied by the gain.
-            cap = gradient.abs().mul_(CAP)
-            history["capped"][:, place.in_model] = next_correction.clamp_(-cap, cap).mul_(gain)
+            last = history["correction"][:, part].to(x.dtype)
+            correction = KEPT * last
+            tracker = mean.own_tracker(part)
+            correction.addcmul_(gradient + correction if tracker is None else tracker, -share)
+            correction += mean_tracker[:, place.in_model]
+            gains.add(part, last, correction)
+            history["correction"][:, part] = correction
+            if is_capped:
+                cap = gradient.abs().mul_(CAP)
+                correction.clamp_(-cap, cap)
+            history["capped"][:, place.in_model] = correction
+        return gains
+
+    def _keep_mean(self, part: slice, mixed: Tensor) -> None:
+        """No-op: only a joint model keeps the mean weights beside the peer's own."""
+
+    @torch.inference_mode()
+    def _apply_gains(self, capped: Tensor, gains: Gains, has_partner: Tensor) -> None:
+        """Multiply each tensor's correction by its gain, or by 0 at a peer that is alone."""
+        factors = gains.result(overlap_share(self.algorithm.settings)) * has_partner
+        for place in places(self._weight_ranges):
+            for tensor, values in gains.tensors_in(place.in_message):
+                capped[:, place.in_model][:, values].mul_(factors[:, tensor, None])
+
+    def _gradient(self) -> Tensor:
+        """Return the round's mean gradient d, or a view of zeros if it had none."""
+        zeros = torch.zeros(()).expand(len(self.algorithm.x), self._weight_count)
+        return self.algorithm.memory.get("gradient", zeros).cpu()
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
         """Apply an exchange with one partner that has completed after its round. Only the models
@@ -491,7 +503,7 @@ class ScaffoldRound(Round):
             return {name: memory[name].cpu() for name in HISTORY}
         like = self._corrected.correction_buffers().gradient  # gives the dtype and n
         shape = len(like), self._weight_count
-        return {name: like.new_tensor(first).expand(shape) for name, first in HISTORY.items()}
+        return {name: like.new_zeros(()).expand(shape) for name in HISTORY}
 
     def _writable_history(self) -> Memory:
         """Return the tensors that `apply` changes in place."""
@@ -506,6 +518,20 @@ class ScaffoldRound(Round):
                 for name, old in history.items()
             }
         return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
+
+
+def scaling_in(memory: Memory) -> Scaling:
+    """Return the scaling of the steps that follow the last exchange."""
+    if "scaling" not in memory:
+        return Scaling()
+    kind, damping, rate_share, distance = memory["scaling"][0].tolist()
+    return Scaling(KINDS[int(kind)], damping, rate_share, int(distance))
+
+
+def _as_tensor(scaling: Scaling) -> Tensor:
+    return torch.tensor(
+        [[KINDS.index(scaling.kind), scaling.damping, scaling.rate_share, scaling.distance]]
+    )
 
 
 def norm_of(parts: Iterable[Tensor]) -> Tensor:

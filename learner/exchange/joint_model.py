@@ -9,18 +9,19 @@ restart, a network split, or a message that has reached only some members.
 
 Rules kept here:
 - all members add the same messages in the same order, and so get the same bits;
-- a weight that no member has changed stays as it is. A weight that is zero at every member becomes
-  exactly zero;
-- after the run's last changes, each member has the joint model itself. Each tensor is clamped to
-  the smallest and largest value that any member has in it, so the bounds that scripts clamp to
-  still hold.
+- after an exchange, each member has the joint model itself;
+- a weight that no member has ever changed stays as it is, and so does a tensor that none has
+  changed in this turn. A weight that is zero at every member becomes exactly zero;
+- each tensor is clamped to the smallest and largest value that any member has in it, so the bounds
+  that scripts clamp to still hold;
+- a whole message has the script's weights as they are. So it drops the remainder.
 """
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 
 import numpy
 import torch
@@ -32,6 +33,7 @@ from learner.algorithms.base import Algorithm
 from learner.algorithms.joint import START, JointMean, joint_round_of
 from learner.algorithms.scaffold import without
 from learner.exchange.interface import Arrival, Average
+from learner.exchange.mixing import Difference
 from learner.exchange.planned_messages import (
     Mean,
     Message,
@@ -43,6 +45,10 @@ from learner.exchange.sparse_code import Decoded
 from learner.job.forms import ChangesOfJoint
 from learner.model.fragments import take, take_to_cpu
 from learner.protocol.rounds import Encode
+
+# The name of the remainder in the algorithm's memory, float32 [1, w].
+REMAINDER = "remainder"
+LOW, HIGH, HELD = range(3)  # the rows of `Message.bounds`
 
 
 class JointModel:
@@ -82,7 +88,7 @@ class JointModel:
     def drop(self) -> None:
         """Drop the joint model, because the model has changed outside the joint rounds."""
         if self._has_start:
-            self._algorithm.memory = without(self._algorithm.memory, START)
+            self._algorithm.memory = without(self._algorithm.memory, START, REMAINDER)
         self._has_start = False
         self._may_be_shared = False
         self._digested = None
@@ -93,8 +99,9 @@ class JointModel:
         self._digested = None
         self._has_start = True
         self._may_be_shared = isinstance(mean, _JointMean)
-        if isinstance(mean, _JointMean) and mean.is_last:
-            self.drop()
+        self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
+        if isinstance(mean, _JointMean) and mean.is_of_changes:
+            self._algorithm.memory[REMAINDER] = mean.remainder[None]
 
     @property
     def digest(self) -> str:
@@ -117,14 +124,39 @@ class JointModel:
         """Encode a message's changes. Return None unless the command names this joint model."""
         if command.form != ChangesOfJoint(self.digest):
             return None
-        return self.code.encode(message, self.round.base, command.bits, is_last=command.is_last)
+        sparse = self.code.sparse
+        is_held = ~sparse.bounds(Difference(message, self.start, ())).any(0)
+        bounds = numpy.vstack([sparse.bounds(message), is_held], dtype=numpy.float32)
+        remainder = self.remainder()
+
+        def change(part: slice) -> Tensor:
+            wanted = _with_remainder(message[part], remainder[part]).sub_(self.round.base(part))
+            return wanted.mul_(sparse.spread(1 - bounds[HELD], part)) if is_held.any() else wanted
+
+        return self.code.encode(
+            message,
+            Computed(change),
+            command.bits,
+            bounds=bounds.tobytes(),
+            is_last=command.is_last,
+        )
+
+    @property
+    def start(self) -> Tensor:
+        """The joint weights, float32 [w]."""
+        return self._algorithm.memory[START][0]
+
+    def remainder(self) -> Tensor:
+        """Return what compression has left out of this peer's earlier messages, float32 [w]."""
+        memory = self._algorithm.memory
+        return memory[REMAINDER][0] if REMAINDER in memory else torch.zeros(self._count)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Describe the weighted mean of all members' messages, in the order of their ids."""
         arrivals = sorted([own, *others], key=lambda arrival: arrival.sender)
         messages = {arrival.sender: self.code.read(arrival) for arrival in arrivals}
         weights = {arrival.sender: arrival.weight for arrival in arrivals}
-        mean = _JointMean(messages, weights, me=own.sender, code=self.code)
+        mean = _JointMean(messages, weights, me=own.sender, joint=self)
         models = [self._model_of(message) for message in mean.valid.values()]
         return Average(
             mean,
@@ -143,8 +175,7 @@ class JointModel:
         return message.weights
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
-        """Return the sender's model for `influence`: this peer's new model plus (message − mean).
-        So changes that this peer has not sent yet do not count against the sender."""
+        """The sender's model for `influence`: this peer's new model plus (message − mean)."""
         if not mean.is_of_changes:
             return message.weights
         algorithm = self._algorithm
@@ -171,41 +202,45 @@ class _JointMean(Mean):
         weights: Mapping[str, float],
         *,
         me: str,
-        code: MessageCode,
+        joint: JointModel,
     ) -> None:
-        super().__init__(messages, weights, me=me, code=code)
+        super().__init__(messages, weights, me=me, code=joint.code)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
-        # Only the run's last changes have *bounds*: each tensor's smallest and largest value.
-        self.is_last = self.own.bounds is not None
-        all_bounds = [term.bounds for _, term in self.terms if term.bounds is not None]
-        # If all counted messages have bounds, keep for each tensor the smallest minimum and the
-        # largest maximum.
-        self._bounds = None
-        if len(all_bounds) == len(self.terms):
-            self._bounds = numpy.min(all_bounds, 0)[0], numpy.max(all_bounds, 0)[1]
+        self._joint = joint
+        if self.is_of_changes:
+            self.remainder = joint.remainder()
+            # [terms, 3, tensors]
+            self._bounds = numpy.array([message.bounds for _, message in self.terms])
 
-    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the slice `part` of the new joint weights, and what compression has not sent of
-        this peer's weights `own`. The caller adds the two to get this peer's new weights.
-        """
+    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
+        """See `GroupMean`. This also updates that piece of the remainder."""
         if not self.is_of_changes:
-            models = [(share, message.weights[part]) for share, message in self.terms]
-            return weighted_mean(models), torch.zeros_like(own)
+            joint = weighted_mean([(share, message.weights[part]) for share, message in self.terms])
+            return joint, joint
 
-        changes = [(share, message.change(part, base)) for share, message in self.terms]
+        spread = partial(self._code.sparse.spread, part=part)
+        base = self._joint.round.base(part)
+        start = self._joint.start[part]
+        changes = []
+        for (share, message), held in zip(self.terms, self._bounds[:, HELD], strict=True):
+            change = message.change(part, base)
+            if message is self.own:
+                unsent = _with_remainder(own[0], self.remainder[part]).sub_(base).sub_(change)
+                self.remainder[part] = unsent.mul_(spread(1 - held)) if held.any() else unsent
+            if held.any():  # the script has not followed the lookahead there
+                change = torch.where(spread(held) > 0, start - base, change)
+            changes.append((share, change))
         joint = weighted_sum(changes).add_(base)
-        # A message *marks* the weights that have become zero. Where all members have a zero, make
-        # the joint weight exactly zero: the sum may have rounding errors.
+
+        # The sum has errors of compression and of rounding. Restore what holds at all members.
         if any(message.has_marks for _, message in self.terms):
-            is_nonzero = torch.stack([base + change for _, change in changes]).any(0)
-            joint.mul_(is_nonzero)
-        if self._bounds is not None:
-            joint.clamp_(*(self._code.sparse.spread(bound, part) for bound in self._bounds))
-        # After the last message, or if this peer's message does not count, the peer takes the joint
-        # weights as they are.
-        if self.is_last or not self.is_own_counted:
-            return joint, torch.zeros_like(own)
-        # The unsent part is this peer's true change, own − base, minus its change as it was sent.
-        pairs = zip(changes, self.terms, strict=True)
-        own_change = next(change for (_, change), (_, term) in pairs if term is self.own)
-        return joint, (own - base).sub_(own_change)
+            joint.mul_(torch.stack([base + change for _, change in changes]).any(0))
+        if (held_by_all := self._bounds[:, HELD].min(0)).any():
+            joint = torch.where(spread(held_by_all) > 0, start, joint)
+        joint.clamp_(spread(self._bounds[:, LOW].min(0)), spread(self._bounds[:, HIGH].max(0)))
+        return joint, joint
+
+
+def _with_remainder(weights: Tensor, remainder: Tensor) -> Tensor:
+    """Add the remainder, except to zeros, which the script may have pruned."""
+    return torch.addcmul(weights, remainder, weights.sign().abs_())

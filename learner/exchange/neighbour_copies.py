@@ -33,6 +33,7 @@ from learner.aggregation.pieces import Computed, Vector, pieces
 from learner.algorithms.joint import JointMean
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.joint_model import JointModel
+from learner.exchange.mixing import Difference
 from learner.exchange.planned_messages import Mean, Message, MessageCode, weighted_mean
 from learner.job.forms import ChangesOfCopy, Form
 from learner.protocol.rounds import Encode
@@ -66,9 +67,8 @@ class NeighbourCopies:
         if (copy := self._find(command.sender, _name_in(command.form))) is None:
             return None
         self._copies[command.sender] = copy
-        return self._joint.code.encode(
-            message, copy.weights.__getitem__, command.bits, is_last=False
-        )
+        change = Difference(message, copy.weights, ())
+        return self._joint.code.encode(message, change, command.bits)
 
     @torch.inference_mode()
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
@@ -156,10 +156,9 @@ class _MeanOfCopies(Mean):
             if self.shares[sender]
         ]
 
-    def weights(self, part: slice, base: Tensor, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return the slice `part` of the mean of the copies, and what compression has not sent of
-        this peer's weights `own`: their difference from this peer's copy.
-        """
+    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
+        """See `GroupMean`. This peer keeps what compression has not sent: how its weights differ
+        from its copy."""
         models = [(share, model[part]) for share, model in self._models]
-        unsent = own - models[0][1] if self.is_own_counted else torch.zeros_like(own)
-        return weighted_mean(models), unsent
+        mean = weighted_mean(models)
+        return mean, mean + (own - models[0][1]) if self.is_own_counted else mean

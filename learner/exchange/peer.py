@@ -14,6 +14,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 
 from torch import Tensor
 
@@ -21,6 +22,7 @@ from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms import round_of
 from learner.algorithms.base import Algorithm
 from learner.algorithms.joint import START
+from learner.algorithms.scaffold import Scaffold
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
@@ -31,6 +33,7 @@ from learner.exchange.mixing import Sent, offered
 from learner.exchange.neighbour_copies import NeighbourCopies
 from learner.exchange.plain import PlainGossip
 from learner.exchange.wire_format import split
+from learner.job.damping import Scaling
 from learner.job.forms import (
     CopyForm,
     Form,
@@ -43,7 +46,7 @@ from learner.protocol.channel import Received
 from learner.protocol.messages import Encode, Meet, Message, Mix, OfferMerge, RunLocal
 from learner.protocol.shared_memory import Pool
 from learner.protocol.sums import SumCommand
-from learner.training.local_training import State
+from learner.training.local_training import ScalesSteps, State
 
 logger = logging.getLogger("learner")
 
@@ -90,6 +93,14 @@ class GossipExchange:
             if is_unmixed and self._command.turn.is_planned
             else None
         )
+
+    @property
+    def scaling(self) -> Scaling:
+        """What this peer tells its partners after its steps (`learner.job.damping`)."""
+        trainer = self._algorithm.trainer
+        if isinstance(self._algorithm, Scaffold) and isinstance(trainer, ScalesSteps):
+            return replace(trainer.scaling, kind=trainer.optimizer_kind)
+        return Scaling()
 
     def forget(self) -> None:
         """Drop the round's message, because the round is complete or begins anew."""
@@ -172,6 +183,8 @@ class GossipExchange:
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
         others = self._arrivals(command, payload)
+        if isinstance(self._algorithm.trainer, ScalesSteps):
+            self._algorithm.trainer.scaling = command.scaling
         form = command.own.form
         average: Average[object]
         reply = NO_PAYLOAD
@@ -185,6 +198,7 @@ class GossipExchange:
         else:
             average = of_gossip = self.gossip.mean(command, sent, others)
             reply = self._apply_gossip(sent, of_gossip.mean)
+        if not isinstance(form, JointForm | CopyForm) or self._is_last:
             self.joint.drop()
         if self._is_last or not isinstance(form, CopyForm):
             self.neighbours.clear()

@@ -22,16 +22,15 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import accumulate
 
 import msgspec
 import numpy
 import torch
 from torch import Tensor
 
-from learner.aggregation.pieces import Computed, Vector, shifted
+from learner.aggregation.pieces import Computed, Vector, first_row, shifted
 from learner.algorithms.joint import JointRound, JointScaffoldRound
 from learner.algorithms.round import SCALAR
 from learner.exchange.codecs import is_finite
@@ -39,7 +38,7 @@ from learner.exchange.interface import Arrival
 from learner.exchange.sparse_code import Coded, Decoded, Floats, Integers, SparseCode
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import HAS_GRADIENT, MEAN_GRADIENT, Field
-from learner.job.forms import Compressed, MixingRow
+from learner.job.forms import ChangesOfJoint, Compressed, MixingRow
 from learner.protocol.channel import Buffer
 
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
@@ -51,9 +50,7 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
     exact: bytes  # the buffers and the scalars, float32
     weights: Coded  # the changes of the weights
     tracker: Coded | None  # None if the message has no tracker
-    # Empty, except in a run's last message. There it has the smallest value of each tensor, and
-    # then the largest value of each tensor, float32.
-    bounds: bytes
+    bounds: bytes  # see `Message`; float32
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +60,9 @@ class Message:
     weights: Vector  # a `Decoded` if these are changes; otherwise the weights themselves
     exact: Tensor  # the buffers and the scalars
     tracker: Vector | None
-    bounds: Floats | None = None  # in a run's last message: [2, tensors], minima and maxima
+    # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
+    # and 1 if the turn has left it as it was, or else 0.
+    bounds: Floats | None = None
 
     @property
     def has_marks(self) -> bool:
@@ -86,7 +85,7 @@ class MessageCode:
         algorithm = round.algorithm
         layout = algorithm.part(1)
         weight_count = round.weight_count
-        self.sparse = SparseCode(_tensor_sizes(round))  # compresses changes and trackers
+        self.sparse = SparseCode(round.tensor_sizes)  # compresses changes and trackers
         self._round = round
         self._spans = dict(layout.spans())
         # Reads whole messages.
@@ -100,11 +99,15 @@ class MessageCode:
 
     @torch.inference_mode()
     def encode(
-        self, message: Vector, base: Callable[[slice], Tensor], bits: float, *, is_last: bool
+        self,
+        message: Vector,
+        change: Vector,
+        bits: float,
+        *,
+        bounds: bytes = b"",
+        is_last: bool = False,
     ) -> bytes:
-        """Encode how a message differs from a base, with about `bits` bits for each weight in
-        total.
-        """
+        """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
 
         def new_zeros(part: slice, change: Floats) -> Integers:
             """Return the indices in `part` of the weights that have become zero."""
@@ -120,17 +123,18 @@ class MessageCode:
             and self.exact_field(exact, HAS_GRADIENT)
             and not is_last
         ):
-            tracker = self.sparse.encode(Computed(self._round.tracker), TRACKER_SHARE * bits)
+            tracker = self.sparse.encode(first_row(self._round.own_tracker()), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
-        change = Computed(lambda part: message[part] - base(part))
         weights = self.sparse.encode(change, bits, new_zeros)
-        bounds = self.sparse.bounds(message).tobytes() if is_last else b""
         return msgspec.msgpack.encode(Changes(exact.numpy().tobytes(), weights, tracker, bounds))
 
     def read(self, arrival: Arrival) -> Message | None:
         """Decode a message. Return None if it is invalid."""
-        read = self._read_changes if isinstance(arrival.form, Compressed) else self._read_whole
-        return read(arrival.payload)
+        if not isinstance(arrival.form, Compressed):
+            return self._read_whole(arrival.payload)
+        return self._read_changes(
+            arrival.payload, has_bounds=isinstance(arrival.form, ChangesOfJoint)
+        )
 
     def exact_field(self, exact: Tensor, field: Field) -> Tensor:
         """Return one field of a message's buffers and scalars."""
@@ -149,15 +153,14 @@ class MessageCode:
         tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
         return Message(message, exact, tracker)
 
-    def _read_changes(self, payload: Buffer) -> Message | None:
+    def _read_changes(self, payload: Buffer, *, has_bounds: bool) -> Message | None:
         """Decode a compressed message. Return None if it is invalid."""
         try:
             changes = msgspec.msgpack.decode(payload, type=Changes)
             exact = _floats(changes.exact, self._exact.stop - self._exact.start)
             bounds = None
-            if changes.bounds:
-                # `units` has 4 bytes for each tensor, and the bounds are 2 numbers for each tensor.
-                bounds = _floats(changes.bounds, len(changes.weights.units) // 2).reshape(2, -1)
+            if has_bounds:
+                bounds = _floats(changes.bounds, 3 * len(self._round.tensor_sizes)).reshape(3, -1)
             tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
             weights = self.sparse.decode(changes.weights)
         # Deeply nested msgpack data cause a RecursionError.
@@ -211,19 +214,19 @@ class Mean:
         self._trackers = [
             (share, message.tracker) for share, message in self.terms if message.tracker is not None
         ]
-        self.gradient_count = len(self._trackers)
-        self.has_own_tracker = self.own.tracker is not None
+        self.tracker_count: int | None = len(self._trackers)
 
     def read(self, field: Field, part: slice = SCALAR) -> Tensor:
         """See `GroupMean`. A message without a tracker adds nothing to the mean tracker."""
         if field == MEAN_GRADIENT:
+            if not self._trackers:
+                return torch.zeros(1, part.stop - part.start)
             return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)[None]
         return self._code.exact_field(self._exact, field)[None, part]
 
-    def own_tracker(self, part: slice) -> Tensor:
+    def own_tracker(self, part: slice) -> Tensor | None:
         """Return the slice `part` of this peer's tracker, as its receivers decode it."""
-        assert self.own.tracker is not None
-        return self.own.tracker[part]
+        return None if self.own.tracker is None else self.own.tracker[part]
 
 
 def weighted_sum(terms: Iterable[tuple[float, Tensor]]) -> Tensor:
@@ -253,15 +256,3 @@ def _floats(data: bytes, count: int) -> Floats:
     if len(values) != count or not numpy.isfinite(values).all():
         raise ValueError("not the finite numbers of this model")
     return values
-
-
-def _tensor_sizes(round: JointRound) -> list[int]:
-    """List the sizes of the parameters that are exchanged."""
-    layout = round.algorithm.trainer.layout
-    sizes = [entry.values for entry in layout.entries[: layout.parameters] if entry.values]
-    # The exchanged ranges consist of whole tensors, so it is enough to test where a tensor ends.
-    return [
-        size
-        for size, end in zip(sizes, accumulate(sizes), strict=True)
-        if any(part.start < end <= part.stop for part in round.algorithm.exchanged_ranges)
-    ]

@@ -80,8 +80,15 @@ def as_submitted(job: Job) -> dict[str, Any]:
             table["algorithm"] = {key: algorithm[key] for key in job.algorithm_keys}
     if job.leaves_plan:
         table["plan"] = {}  # an empty section leaves the plan to gossipd
+    if job.names_graph:
+        del table["gossip"]["mixing"]  # a complete section would name nothing
     plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
     return plain
+
+
+def as_shown(template: Job) -> dict[str, Any]:
+    """Convert a template to the table of `job.show`, which has its length and its whole graph."""
+    return as_submitted(replace(template, length_keys=None, names_graph=False))
 
 
 def choose(

@@ -26,7 +26,7 @@ from learner.job.forms import (
     WholeForJoint,
 )
 from learner.job.planning import Owner, Plan, Workload, last_bits, plan_exchange
-from learner.job.plans import Turn, next_turn
+from learner.job.plans import Turn, can_overlap, next_turn
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 
@@ -124,7 +124,7 @@ def decide(
         return Decision(next_turn=shortest_turn, partners=())
     states = {member: state for member, state in states.items() if state.round == own.round}
     # Neighbours that plan separately could not agree on a span.
-    workload = replace(workload, can_span=is_with_all)
+    workload = replace(workload, can_span=workload.can_span and is_with_all)
     bits, turn = _plan(job, workload, states, me=me, rounds_left=rounds_left)
     gossip = Decision(next_turn=turn, slowest=_slowest(states), own=own)
     others = {member: state for member, state in states.items() if member != me}
@@ -159,7 +159,7 @@ def _plan(
     members = sorted(states)
     notes = states.values()
     owners = [replace(states[member].times, rate=_rate_of(member, notes)) for member in members]
-    may_overlap = workload.can_overlap and all(note.follows_plan for note in notes)
+    may_overlap = can_overlap(job) and all(note.follows_plan for note in notes)
     # A peer that is alone needs no plan. A plan that the job fixes is used as far as the members
     # can follow it. Otherwise compute the best plan from the measurements.
     if len(members) == 1:
@@ -171,7 +171,7 @@ def _plan(
         elif may_overlap:
             plan = replace(plan, overlap=min(job.plan.overlap, workload.round_steps - 1))
     else:
-        plan = plan_exchange(replace(workload, can_overlap=may_overlap), owners)
+        plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
 
     overlap = max(note.overlap for note in notes)
     turn = next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)

@@ -1,16 +1,15 @@
 """Plans how peers exchange models on a slow network, from measured times. A pure function; no
 torch.
 
-A *plan* says three things: with how many bits for each weight an *owner* (a peer) compresses its
-message, how many rounds lie between two exchanges, and how many steps are taken during an exchange
-(the *overlap*). A *whole* message is an uncompressed one.
+A *plan* says with how many bits for each weight an owner compresses its message, and how many
+rounds lie between two exchanges. Only a job's fixed plan has *overlap*, steps during an exchange:
+they gain little, and cost the script its joint model.
 
-The aim is that training steps take the fraction STEPS_SHARE of the time. The remedies are tried in
-the order of what they cost in model quality (`python -m benchmarks.near_pooled`):
+The aim is the joint model's quality after a given time. The remedies are, in this order:
 - nothing, if whole messages are quick enough;
 - compression, down to ENOUGH_BITS;
-- overlap, but no more than is needed to hide the exchange;
-- further compression and, if messages would get fewer than THIN_BITS, fewer exchanges;
+- longer turns, until a turn takes TURN_EXCHANGES times as long as an exchange;
+- fewer bits, if an exchange would take longer than the longest possible turn;
 - waiting, once the bits for each step are at their minimum.
 """
 
@@ -21,7 +20,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
-from learner.job.sections.plan import MAX_BITS
+from learner.job.sections.plan import MAX_BITS, MAX_FIXED_ROUNDS
 
 # Messages stay uncompressed if steps take this fraction of the time even so, or if the exchange is
 # shorter than NEGLIGIBLE_S. So a small model on one machine gives the same result in every run.
@@ -29,20 +28,16 @@ GOOD_SHARE = 0.8
 NEGLIGIBLE_S = 0.5
 # Smaller messages are never compressed: round trips take longer than their bytes.
 MIN_MESSAGE_BYTES = 32_768
-STEPS_SHARE = 0.88
+STEPS_SHARE = 0.88  # a message gets more than ENOUGH_BITS only if steps keep this share of the time
 NO_STEPS_S = 1e-6  # a round with less time in steps than this counts as having no steps
-# Bits for each weight in one message. Down to ENOUGH_BITS, compression costs less quality than
-# overlap. Below THIN_BITS, it is better to wait longer and send more bits.
+# Bits for each weight in one message. Fewer bits in shorter turns give worse models.
 ENOUGH_BITS = 3.0
-THIN_BITS = 2.0
 # The minimum bits for each weight and training step: for the mean of all owners, and for a single
 # owner.
 MIN_MEAN_BITS = 0.12
 MIN_OWN_BITS = 0.08
-# The limits for making exchanges rarer: the most steps between two exchanges, and the fewest
-# exchanges.
-MAX_STEPS = 30
-MIN_EXCHANGES = 25
+TURN_EXCHANGES = 2.0  # from 1 to 3, the models are about equally good
+MIN_EXCHANGES = 25  # in a run
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,8 +48,7 @@ class Workload:
     whole_bytes: int  # the size of an uncompressed message
     round_steps: int  # the steps in one round
     rounds: int  # the rounds of the whole run
-    can_overlap: bool  # whether the plan may have overlap
-    can_span: bool = True  # whether, with overlap, it may also put several rounds between exchanges
+    can_span: bool  # whether the plan may put several rounds between two exchanges
     # False if the clock or the data end a round, which may then have far more than `round_steps`
     # steps.
     counts_steps: bool = True
@@ -91,43 +85,28 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
         return Plan()
 
     work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
-    step_s = round_s / workload.round_steps
     # How many bits for each weight each owner can send in a second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
-    max_rounds = min(MAX_STEPS // workload.round_steps, workload.rounds // MIN_EXCHANGES)
-    if not (workload.can_overlap and workload.can_span):
-        max_rounds = 1
-    # Put more rounds between two exchanges until the messages get enough bits.
-    rounds = 0
-    while True:
-        rounds += 1
-        steps = rounds * workload.round_steps
-        max_overlap = steps - 1 if workload.can_overlap else 0
-        # The time that an exchange may take without overlap.
-        spare_s = rounds * round_s * (1 / STEPS_SHARE - 1)
-        free_s = spare_s - work_s  # how much of that time is left for the transfer
-        longest_s = free_s + max_overlap * step_s  # the time for it with the most overlap
-        is_too_thin = fmean(min(MAX_BITS, speed * longest_s) for speed in speeds) < THIN_BITS
-        # Whether an uncompressed exchange is quicker than the work of compressing, and also fits
-        # into the spare time and the overlap.
-        is_whole_hidden = whole_s <= min(work_s, spare_s + max_overlap * step_s)
-        if is_whole_hidden or not is_too_thin or rounds >= max_rounds:
-            break
-
-    # Use all free time. Add overlap only until the slowest owner can send ENOUGH_BITS.
-    wanted_s = max(free_s, min(longest_s, ENOUGH_BITS / min(speeds)))
-    transfer_s = _with_minimum_bits(wanted_s, speeds, steps if workload.counts_steps else math.inf)
+    enough_s = ENOUGH_BITS / min(speeds)
+    rounds = 1
+    if workload.can_span:
+        wanted = math.ceil(TURN_EXCHANGES * min(whole_s, work_s + enough_s) / round_s)
+        rounds = max(1, min(wanted, longest_span(workload.rounds)))
+    turn_s = rounds * round_s
+    free_s = turn_s * (1 / STEPS_SHARE - 1) - work_s
+    steps = rounds * workload.round_steps if workload.counts_steps else math.inf
+    transfer_s = _with_minimum_bits(max(free_s, min(enough_s, turn_s)), speeds, steps)
+    if whole_s <= work_s + transfer_s:  # compression would cost more time than it saves
+        return Plan((), rounds)
     # A fast owner does not send more just because the group waits for a slow owner: the slow
     # owner's connection would have to receive that too.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
-    bits = tuple(round(min(MAX_BITS, own_bits), 2) for own_bits in fitting)
-    exchange_s = work_s + transfer_s
-    if whole_s <= exchange_s:  # compression would cost more time than it saves
-        bits = ()
-        exchange_s = whole_s
-    # Overlap covers the part of the exchange that exceeds the spare time.
-    overlap = min(max_overlap, max(0, math.ceil((exchange_s - spare_s) / step_s)))
-    return Plan(bits, rounds, overlap)
+    return Plan(tuple(round(min(MAX_BITS, bits), 2) for bits in fitting), rounds)
+
+
+def longest_span(rounds: int) -> int:
+    """Return the most rounds that an automatic plan puts into a turn, in a run of `rounds`."""
+    return max(1, min(MAX_FIXED_ROUNDS, rounds // MIN_EXCHANGES))
 
 
 def last_bits(bits: float) -> float:

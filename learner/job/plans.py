@@ -9,10 +9,10 @@ changes refer.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from learner.job.algorithms import SCAFFOLD
-from learner.job.planning import MAX_STEPS, Plan, Workload
+from learner.job.planning import Plan, Workload, longest_span
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
@@ -65,20 +65,47 @@ def may_have_plan(job: Job) -> bool:
     return is_possible and not why_no_plan(job)
 
 
+def has_default_graph(job: Job) -> bool:
+    """Whether the settings of the graph have their default values."""
+    default = Gossip()
+    keys = ("topology", "degree", "mixing")
+    return all(getattr(job.gossip, key) == getattr(default, key) for key in keys)
+
+
 def has_joint_model(job: Job, owners: int) -> bool:
     """Whether this number of owners all exchange with each other under a plan, and so keep a joint
     model. Otherwise each owner sends its changes only to its neighbours in the job's graph.
     """
-    gossip = job.gossip
-    default = Gossip()
-    keys = ("topology", "degree", "mixing")
-    is_default = all(getattr(gossip, key) == getattr(default, key) for key in keys)
-    return owners <= MAX_OWNERS and (is_default or gossip.topology == "complete")
+    return owners <= MAX_OWNERS and (has_default_graph(job) or job.gossip.topology == "complete")
+
+
+def leaves_graph(job: Job) -> bool:
+    """Whether a job for scripts leaves its graph to gossipd, if it has the automatic plan."""
+    return job.trains_script and has_default_graph(job) and not job.names_graph
+
+
+def topology_for(job: Job, owners: int) -> str:
+    """Choose the topology of a job that `leaves_graph`: up to MAX_OWNERS mix all with all. For a
+    few owners, the default graph is complete anyway."""
+    return "complete" if job.gossip.degree + 1 < owners <= MAX_OWNERS else job.gossip.topology
+
+
+def with_chosen_graph(job: Job) -> Job:
+    """Give a job as its file has it the topology that `partition.parts` daemons would choose."""
+    if not ((job.leaves_plan or job.plan.auto) and may_have_plan(job) and leaves_graph(job)):
+        return job
+    return replace(job, gossip=replace(job.gossip, topology=topology_for(job, job.partition.parts)))
 
 
 def can_overlap(job: Job) -> bool:
     """Whether a plan may choose the rounds between two exchanges, and the steps during one."""
     return job.trains_script and not job.training.round_s and not job.training.delay
+
+
+def overlap_share(job: Job) -> float:
+    """Return the share of a turn's steps that the job takes during an exchange."""
+    turn_steps = job.plan.rounds * job.training.local_steps
+    return min(1.0, (job.plan.overlap or job.training.delay) / max(1, turn_steps))
 
 
 def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
@@ -89,7 +116,7 @@ def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
         whole_bytes,
         training.local_steps,
         training.rounds,
-        can_overlap=can_overlap(job),
+        can_span=can_overlap(job),
         counts_steps=not (training.round_s or training.local_epochs),
     )
 
@@ -109,7 +136,7 @@ def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
 
 def max_span(job: Job) -> int:
     """Return the most rounds that may lie between two exchanges, whatever a partner proposes."""
-    return job.plan.rounds if job.plan.is_fixed else max(1, MAX_STEPS // job.training.local_steps)
+    return job.plan.rounds if job.plan.is_fixed else longest_span(job.training.rounds)
 
 
 def check_plan(job: Job, source: str) -> list[Problem]:

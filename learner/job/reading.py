@@ -53,7 +53,7 @@ from learner.job.combinations import (
 from learner.job.data_sources import OWN, SOURCES, check_source
 from learner.job.edges import FORM, check_edges, edges_of
 from learner.job.lengths import LENGTH_KEYS
-from learner.job.plans import check_plan
+from learner.job.plans import check_plan, has_default_graph
 from learner.job.references import is_code_reference
 from learner.job.sections.experiment import check_experiment
 from learner.job.sections.model import check_intercepts
@@ -153,6 +153,7 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
         job,
         algorithm_keys=algorithm_keys,
         leaves_plan=leaves_name and _leaves_plan(table),
+        names_graph=length_keys is not None and has_default_graph(job) and _names_graph(table),
         length_keys=length_keys,
     )
 
@@ -182,6 +183,13 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
         return not table["plan"]
     names_steps = {"local_steps", "delay"} & table.get("training", {}).keys()
     return not names_steps and "wire" not in table.get("gossip", {})
+
+
+def _names_graph(table: dict[str, Any]) -> bool:
+    """Whether a table names its graph. One with all keys is a copy that a program has made."""
+    written = table.get("gossip", {}).keys()
+    is_copy = all(setting.key in written for setting in declared(Gossip) if not setting.since)
+    return not is_copy and bool({"topology", "degree"} & written)
 
 
 def _is_complete(algorithm: dict[str, Any]) -> bool:

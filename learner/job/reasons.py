@@ -55,8 +55,8 @@ TEXTS = {
 SLOW_LINE = "slow-line"
 SLOW_WORK = "slow-work"
 TEXTS |= {
-    SLOW_LINE: "its connection is too slow for a round (more training.local_steps would help)",
-    SLOW_WORK: "it computes longer than its neighbours (fewer training.local_steps would help)",
+    SLOW_LINE: "its connection is too slow for a round (see gossipd manual guide/speed)",
+    SLOW_WORK: "it computes longer than its neighbours (see gossipd manual guide/speed)",
 }
 NO_BASE = "no-base"
 LARGE_BASE = "large-base"

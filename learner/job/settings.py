@@ -348,6 +348,8 @@ class Job:
     algorithm_keys: tuple[str, ...] | None = found(None)
     # Whether that file leaves the exchange to gossipd as well.
     leaves_plan: bool = found(False)
+    # Whether that file names gossip.topology or gossip.degree, although with their default values.
+    names_graph: bool = found(False)
     # Which keys of a run's length that file has (`learner.job.lengths`). None for other jobs, and
     # for a posted job.
     length_keys: tuple[str, ...] | None = found(None)

@@ -33,7 +33,7 @@ from gossipd.cores import usable_cores
 from gossipd.system import signals
 from learner.errors import LearnerError
 from learner.job.planning import ENOUGH_BITS, Owner, Plan, Workload, plan_exchange
-from learner.job.plans import can_overlap, has_joint_model, may_have_plan
+from learner.job.plans import can_overlap, has_joint_model, may_have_plan, with_chosen_graph
 from learner.job.reading import job_from_table
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Job
@@ -173,8 +173,7 @@ class _Comparison:
             whole_bytes=whole.message_bytes,
             round_steps=training.local_steps,
             rounds=training.rounds,
-            can_overlap=can_overlap(job),
-            can_span=is_joint,
+            can_span=is_joint and can_overlap(job),
         )
         owner = Owner(
             steps_s=training.local_steps * self._step_s,
@@ -183,7 +182,7 @@ class _Comparison:
             whole_work_s=whole.work_s,
         )
         plan = plan_exchange(workload, [owner] * owners)
-        return replace(job, plan=_as_fixed(plan))
+        return replace(with_chosen_graph(job), plan=_as_fixed(plan))
 
     def _estimated_s(self, way: str, outcome: ScriptOutcome) -> float | None:
         """Estimate how long the run would take if each owner had a machine like this, and the

@@ -15,6 +15,7 @@ from learner.algorithms.base import Algorithm
 from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD
 from learner.exchange.peer import GossipExchange
+from learner.job import damping
 from learner.job.forms import MixingRow
 from learner.job.group_plan import Decision, MemberState, decide, group_digest
 from learner.job.lags import Lags
@@ -37,6 +38,7 @@ class _Peer:
         self.lags = Lags(algorithm.settings)
         self.decision = Decision()
         self.message = NO_PAYLOAD
+        self.scaling = damping.Scaling()  # as it is announced
         self.begin_turn(1)
 
     def begin_turn(self, first_round: int) -> None:
@@ -113,6 +115,7 @@ class RealExchanges(Lockstep):
         progress = peer.algorithm.take_progress()
         peer.message = peer.exchange.hand_over(message, command, progress.steps)
         self.message_bytes = peer.exchange.message_bytes
+        peer.scaling = damping.announced(peer.exchange.scaling, is_complete=self._is_complete())
         if progress.steps:
             peer.lags.on_steps(self.round)
         if progress.losses is not None:
@@ -187,7 +190,10 @@ class RealExchanges(Lockstep):
         if self._job.runs_ahead(self.round):
             round_of(peer.algorithm).overlap()
         received = {name: messages[name] for name in row.weights}
-        command, payload = Mix.of_row(self.round, row, received, me=peer.name)
+        scaling = damping.agreed(
+            row, peer.scaling, {sender.name: sender.scaling for sender in senders}
+        )
+        command, payload = Mix.of_row(self.round, row, received, me=peer.name, scaling=scaling)
         peer.exchange.apply(command, tuple(map(memoryview, payload)))
 
     def _is_complete(self) -> bool:

@@ -42,6 +42,7 @@ from learner.errors import LearnerError
 from learner.job.bases.pinning import located, written_base
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import open_keys
+from learner.job.plans import with_chosen_graph
 from learner.job.reading import job_from_table, read_table
 from learner.job.settings import Job
 from learner.job.toml_files import MAX_LEVELS, TOO_DEEP
@@ -184,6 +185,8 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         liars = parse(Liars, table["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
         simulated = experiment.conditions, experiment.federation, liars
+        if script is not None and kind == "gossip" and not script.path.is_dir():
+            job = with_chosen_graph(job)  # a stored job no longer tells what its file left open
         runs.append(Spec(point, kind, job, *simulated, data_dir, snapshots, script))
     return runs
 

@@ -30,6 +30,7 @@ from torch import Tensor
 from learner.errors import LearnerError
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import PLAIN, ScriptTraits, choose, open_keys
+from learner.job.plans import with_chosen_graph
 from learner.job.sections.plan import PlanSettings
 from learner.job.settings import Algorithm, Gossip, Job, Partition, Robust
 from learner.job.wires import chosen, with_wire
@@ -190,6 +191,8 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
         job, reason = choose(job, open_algorithm_keys, script=traits)
         if reason:
             notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
+    if proposal.has_single_steps:  # a Flower client gets no plan
+        job = with_chosen_graph(job)
     # By default, the run ends with a merge. `with_wire` settles the encoding of the messages.
     training = replace(job.training, merge=job.training.merge or "end")
     return with_wire(replace(job, training=training), chosen(job).wire)

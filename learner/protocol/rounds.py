@@ -23,6 +23,7 @@ from typing import Any
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
+from learner.job.damping import Scaling
 from learner.job.forms import Form, MixingRow, Unweighted, Whole
 from learner.job.plans import UNPLANNED, Turn
 from learner.protocol.shared_memory import Payload
@@ -76,6 +77,8 @@ class LocalDone:
     base: str = ""  # the digest of the base of the next changes; '' without a joint model
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
+    scaling: Scaling = field(default_factory=Scaling)  # for the partners
+    step_factor: float = 1.0  # by which `scaffold` has multiplied these steps
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +139,7 @@ class Mix:
     # round's work again.
     counts: bool = True
     judged: str = ""  # the sender whose message a following Judge is about; '' for none
+    scaling: Scaling = field(default_factory=Scaling)  # as the partners have agreed
 
     @classmethod
     def of_whole(

@@ -52,6 +52,7 @@ from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
+from learner.job import damping
 from learner.job.plans import UNPLANNED
 from learner.job.settings import Job
 from learner.model.fragments import Ranges, put
@@ -120,6 +121,8 @@ class ScriptTrainer:
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
+        self.scaling = damping.Scaling()  # of the next turn's steps; `scaffold` sets it
+        self.optimizer_kind = ""  # of the last turn with a gradient; '' if it cannot be scaled
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the caller sets it before `begin`
@@ -175,6 +178,7 @@ class ScriptTrainer:
     def wait_for_script(self, wait: Callable[[str], None]) -> None:
         """Wait until a script is attached."""
         self._script.wait(wait, on_grown=self._reset_guard)
+        self.optimizer_kind = ""
 
     def has_script(self) -> bool:
         """Whether a script is attached now."""
@@ -391,7 +395,9 @@ class ScriptTrainer:
             clip=self._job.privacy.clip,
             mu=script_mu(self._job),  # the factor of quasi-global momentum, or 0
             corrected=self._has_correction,
-            discards=self._drops_momentum,
+            factor=self.scaling.factor,
+            # With SGD, the outer momentum takes the place of the optimizer's own.
+            discards=self._drops_momentum or self.scaling.kind == damping.SGD,
             seconds=training.round_s,
             share=1.0 if self.clock is None else self.clock.rate_share,  # scales the learning rate
             judges=script_guards_steps,
@@ -494,7 +500,10 @@ class ScriptTrainer:
         # `Scaling`).
         start = None if scaling.stretch == 1 else parameters.clone()
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
-        self._has_gradient = bool(self._server.receive("written").get("gradient"))
+        written = self._server.receive("written")
+        self._has_gradient = bool(written.get("gradient"))
+        if self._has_gradient and self.clock is None:  # a clock scales the rate in its own way
+            self.optimizer_kind = str(written.get("optimizer", ""))[:16]
         if start is not None:
             # `parameters` is a view of `x`, so it has the new values now. This computes start +
             # stretch · (new − start).

@@ -50,6 +50,7 @@ from learner.exchange.interface import NO_PAYLOAD, Answer, Exchange
 from learner.exchange.merging import Merging
 from learner.exchange.peer import GossipExchange
 from learner.job.byzantine.attacks import why_cannot_act
+from learner.job.damping import Scaling
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
 from learner.model import checkpoint
@@ -316,6 +317,8 @@ class Session:
             follows_plan=self._script is not None and self._script.follows_plans,
             base=self._base,
             copy_names=self._copy_names,
+            scaling=self._gossip.scaling if self._gossip else Scaling(),
+            step_factor=self._script.scaling.factor if self._script else 1.0,
         )
         if clock is not None:
             reply = dataclasses.replace(reply, effective_steps=clock.counted, scale=clock.scale)

@@ -17,6 +17,7 @@ import torch
 from torch import Tensor, nn
 
 from learner.data.dataset import Dataset
+from learner.job.damping import Scaling
 from learner.model.fragments import Ranges
 from learner.model.vector import Layout
 from learner.training.evaluation import Evaluation
@@ -87,6 +88,14 @@ class Correction:
     def zeros(cls, peers: int, trained: int) -> Correction:
         """Return new tensors on the CPU."""
         return cls(*(torch.zeros(peers, trained, dtype=CORRECTION_DTYPE) for _ in range(2)))
+
+
+@runtime_checkable
+class ScalesSteps(Protocol):
+    """A trainer whose steps `scaffold` may shorten (`learner.job.damping`)."""
+
+    scaling: Scaling  # of the next steps; during a mixing, what the partners have agreed on
+    optimizer_kind: str  # of the last steps
 
 
 @runtime_checkable

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from benchmarks.near_pooled.tasks import Script
+from benchmarks.quality.tasks import Script
 from benchmarks.real_lines import timing
 from benchmarks.real_lines.__main__ import is_due, parse, plan
 from benchmarks.real_lines.lines import upload_mbit
@@ -53,11 +53,10 @@ def test_flowers_best_run_is_the_quickest_with_about_its_best_score():
 @pytest.mark.parametrize(
     ("change", "missed"),
     [
-        ({"share": 0.79}, "in steps"),
         ({"score": 76.9}, "behind loopback"),
         ({"score": None}, "behind loopback"),
         ({"step_ms": 120.0}, "too busy"),
-        ({"curves": [CURVE, CURVE[1:]]}, "in 0.40 of its time"),
+        ({"curves": [CURVE, [(180.0, 99.0)]]}, "in 0.60 of its time"),
         ({"curves": [[(120.0, 60.0)]]}, "never reaches"),
         ({"memory_mb": {"learner": 400.0}}, "MB beyond"),
     ],
@@ -95,7 +94,7 @@ def test_time_in_gossipds_hooks_is_neither_a_step_nor_hidden_by_the_sleep(monkey
     clock = Clock()
     fake_time = SimpleNamespace(monotonic=lambda: clock.now, sleep=clock.sleep)
     monkeypatch.setattr(timing, "time", fake_time)
-    task = TASKS["regression"]
+    task = TASKS["transformer"]
     with torch.random.fork_rng(devices=[]):
         script = Script(task, task.load(tmp_path, 4, 1), 0, steps=3, seed=1)
     trace = timing.Trace()

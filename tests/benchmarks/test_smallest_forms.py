@@ -126,9 +126,9 @@ FORMS = [
         (write_mnist,),
     ),
     Form(
-        "near_pooled gap stress --data DIR --tasks words batch-norm --owners 4 --seeds 1"
-        " --steps 20 --stresses quarter-gone",
-        "words, 4 owners 1 # # # # #…batch-norm, 4 owners, quarter-gone 1 # # #…worst of 4 cases",
+        "quality --data DIR --tasks words batch-norm --rates falling --exchanges planned"
+        " --seeds 1 --steps 60",
+        "words…falling…planned…#…#…#…batch-norm…of 2 cases",
         (write_questions, write_mnist),
     ),
     Form(
@@ -236,7 +236,8 @@ HELPERS = (
     "goodput.programs",
     "rounds.flower_app",
     "rounds.line",
-    "near_pooled.owner",
+    "quality.owner",
+    "quality.worker",
     "trial.lenet",
 )
 # These have their long tests in other files.

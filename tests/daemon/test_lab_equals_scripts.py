@@ -32,6 +32,9 @@ CASES = {
     "an early end on a ring": (RING, "ends"),
     "an early end on a ring with bits": (RING | BITS, "ends"),
     "a turn that is held back": ({}, "wrecks"),
+    "scaled steps with bits": (BITS, "sgd"),
+    "scaled steps on a ring": (RING, "sgd"),
+    "two kinds of optimizer": ({}, "other optimizer"),
 }
 
 
@@ -69,7 +72,10 @@ async def test_the_laboratory_ends_with_the_model_of_whole_nodes(peers, case, mo
         live = owners[0].peer.model().clone()
         network = owners[0].peer.overlay.network_id
         rows = owners[-1].peer.saw("train.round")
-        assert any(row["own_weight"] == 0 for row in rows) == bool(trouble)
+        assert any(row["own_weight"] == 0 for row in rows) == (trouble in ("ends", "wrecks"))
+        status = await owners[0].peer.call("train.status")
+        if trouble in ("sgd", "other optimizer"):
+            assert (status["time"]["step_factor"] < 1) == (trouble == "sgd")
 
     def graph_of_the_network(job, count, **_):
         return Weights(job, count, names=[owner.peer.id for owner in owners], seed=network)

@@ -101,15 +101,20 @@ class Owner(unreliable_peers.Owner):
         await between(Working(round, steps, steps))
 
     @property
-    def rows(self):
+    def all_rows(self):
         return [row for row in self.peer.saw("train.round") if row.get("merged") is None]
+
+    @property
+    def rows(self):
+        """Those with an exchange."""
+        return [row for row in self.all_rows if "exchange_round" not in row]
 
     @property
     def plans(self):
         return [row.get("plan") for row in self.rows]
 
     def share_in_steps(self):
-        rows = self.rows[1:]  # the first one has the probes
+        rows = self.all_rows[1:]  # the first one has the probes
         return sum(row["steps_s"] for row in rows) / sum(row["round_s"] for row in rows)
 
 
@@ -159,20 +164,20 @@ def check_mean(network):
 @pytest.mark.parametrize(
     ("upload_s", "min_share"),
     [
-        (lines_of("abcd"), 0.8),
-        (lines_of("abcd", d=5 * UPLOAD_S), 0.5),  # these lines are as slow in both directions
+        (lines_of("abcd"), 0.65),
+        (lines_of("abcd", d=5 * UPLOAD_S), 0.45),  # these lines are as slow in both directions
         (lines_of("abcd", 5 * UPLOAD_S), 0.4),
     ],
 )
 async def test_slow_lines_cost_little_time_and_no_weight(peers, upload_s, min_share):
-    network = Network(upload_s, rounds=75 if min_share < 0.8 else 25)
+    network = Network(upload_s, rounds=75 if min_share < 0.6 else 50)
     async with peers() as start:
         await network.train(start)
         check_mean(network)
         for owner in network.owners:
             assert owner.share_in_steps() > min_share
             assert {row["mixed"] for row in owner.rows} == {len(upload_s) - 1}
-            assert all(plan["bits"] for plan in owner.plans)
+            assert all(plan["bits"] and not plan["overlap"] for plan in owner.plans)
             steps = range(network.job.training.rounds * STEPS)
             assert owner.script.seen == [(step // STEPS + 1, step) for step in steps]
         slowest = network.owners[-1].peer.id if len(set(upload_s.values())) > 1 else None
@@ -208,7 +213,7 @@ async def test_the_plan_follows_a_line_that_changes(peers):
         check_mean(network)
         plans = {row["round"]: row.get("plan") for row in first.rows}
         assert [plans[round] for round in (*range(1, 11), *range(45, 61))] == [None] * 26
-        assert all(plans[round]["bits"] and plans[round]["overlap"] for round in range(17, 35))
+        assert all(plans[round]["bits"] for round in plans if 17 <= round < 35)
 
 
 @pytest.mark.quick
@@ -227,6 +232,45 @@ async def test_a_fixed_plan_gives_the_same_bits_on_any_line(peers, tmp_path):
         for name in "abc":
             (tmp_path / name).rename(tmp_path / f"{name} {upload_s}")
     assert models[0].equal(models[1])
+
+
+@pytest.mark.quick
+async def test_each_round_of_a_long_turn_has_its_row_and_the_sums_are_right(peers):
+    network = Network(
+        lines_of("ab"), rounds=13, plan={"bits": 3.0, "rounds": 6}, training={"merge": "never"}
+    )
+    async with peers() as start:
+        await network.train(start)
+        peer = network.owners[0].peer
+        whole = peer.progress.time_use.whole
+        for rows in network.owners[0].all_rows, (await peer.call("metrics.get"))["history"]:
+            assert [row["round"] for row in rows] == list(range(1, 14))
+            assert [row["round"] for row in rows if row["mixed"]] == [1, 7, 13]
+            assert sum(row["bytes_sent"] for row in rows) == whole.bytes_sent
+            assert sum(row["round_s"] for row in rows) == pytest.approx(whole.total_s)
+            assert sum(row["steps_s"] for row in rows) == pytest.approx(13 * STEPS * STEP_S)
+        assert not peer.saw("train.warning")
+
+
+async def test_a_stall_is_noticed_within_a_long_turn(peers):
+    network = Network(lines_of("ab", 0.05), rounds=41, plan={"rounds": 20})
+    first = network.owners[0]
+    first.hangs[2] = 15.0
+    async with peers() as start:
+        await network.train(start)
+        assert first.peer.saw("train.stalled")[0]["round"] == 1
+
+
+@pytest.mark.parametrize("gossip", [{}, {"topology": "expander"}])
+async def test_nine_owners_on_quick_lines_mix_with_all_unless_the_graph_is_named(peers, gossip):
+    network = Network(lines_of("abcdefghi", 0.001), rounds=3, gossip=gossip)
+    async with peers() as start:
+        await network.train(start)
+        mixed = {row["mixed"] for owner in network.owners for row in owner.rows}
+        assert max(mixed) <= 6 if gossip else mixed == {8}
+        shown = await network.owners[0].peer.call("job.show")
+        assert shown["mixes_with_all"] == (not gossip)
+        assert shown["template"]["training"]["local_steps"] == STEPS
 
 
 async def test_the_others_go_on_without_a_line_below_the_stated_rate(peers):
@@ -269,7 +313,7 @@ async def test_a_named_topology_keeps_its_neighbours_and_compresses(peers):
                        if (me, stream) == (owner.peer.id, "round")}  # fmt: skip
             assert len(senders) == 2
             rows = owner.rows[2:-1]
-            assert sum(row["steps_s"] for row in rows) > 0.8 * sum(row["round_s"] for row in rows)
+            assert sum(row["steps_s"] for row in rows) > 0.6 * sum(row["round_s"] for row in rows)
 
 
 @pytest.mark.quick

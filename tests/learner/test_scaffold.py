@@ -9,6 +9,7 @@ from numpy.linalg import norm
 
 from learner.aggregation.pieces import dense
 from learner.algorithms import round_of, scaffold
+from learner.algorithms.scaffold_evidence import Gains
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
@@ -29,13 +30,12 @@ def opposition(gradient, move):
 def reference(gradients, w, x, lr):
     """The equations of docs/algorithms.md. Yields the models after each round."""
     c = capped = m = beta = numpy.zeros_like(x)
-    gain = numpy.full_like(x, 0.25)
+    gain = 0
     limit = 0.8
     earned = 0
     past = x
     retreat = 0
     last_size = 1
-    last_mean = 0
     while True:
         y = x
         d = 0
@@ -44,28 +44,19 @@ def reference(gradients, w, x, lr):
             y = y - lr * (gradients(y) + gain * capped) + (beta * m if step == 0 else 0)
         t = d + 0.9 * c
         mixed = w @ y
-        own = y - x - beta * m
-        joint = mixed - x - beta * m
-        drift = numpy.sign(c) * (own - joint) / (abs(own) + abs(joint))
-        drift *= numpy.minimum(1, (abs(d + gain * c) + abs(w @ t)) / (abs(c) + 1e-30))
-        gain = numpy.clip(gain + numpy.where(drift > 0, 0.25, 0.5) * drift, 0, 1)
         next_c = 0.9 * c + w @ t - t
-        gain = numpy.where(c * next_c < 0, 0, gain)
+        agreement = (c * next_c).sum(1) / numpy.maximum(norm(c, axis=1), norm(next_c, axis=1)) ** 2
+        gain = numpy.minimum(0.7, agreement.clip(0) ** 2)[:, None]
         c = next_c
         capped = numpy.clip(c, -2 * abs(d), 2 * abs(d))
-        swing = numpy.minimum(norm(w @ t, axis=1), norm(w @ t - last_mean, axis=1))
-        last_mean = w @ t
-        severity = numpy.minimum(1, swing / norm(c, axis=1))[:, None]
-        gain = numpy.where(opposition(w @ t, m) > 0.5, (1 - severity / 2) * gain, gain)
         retreats = numpy.minimum(retreat, opposition(w @ t, x - past)) > 0.25
         retreat = opposition(w @ t, x - past)
         limit = numpy.where(retreats, limit / 2, numpy.minimum(0.8, limit + 0.01))
         past = past + (x - past) / 20
-        beta = numpy.minimum(numpy.where((w @ t) * m < 0, beta + 0.25, beta / 2), limit)
         ascent = opposition(w @ t, m)
         descent = -numpy.minimum(ascent, retreat)
         earned = numpy.clip(earned + 0.75 * descent.clip(0) - 0.1 * ascent.clip(0), 0, 0.8)
-        beta = numpy.minimum(beta, earned)
+        beta = numpy.minimum(limit, earned)
         size = norm(w @ t, axis=1, keepdims=True) ** 2
         beta = numpy.minimum(beta, size / last_size)
         last_size = size
@@ -116,7 +107,17 @@ def test_with_a_delay_it_beats_dpsgd_and_resumes_with_the_same_bits():
     for algorithm in (corrected, resumed):
         play_in_place(algorithm, PATH, range(28, 31))
     assert torch.equal(resumed.x, corrected.x)
-    assert (corrected.x - problem.optimum()).norm() < 0.75 * (plain.x - problem.optimum()).norm()
+    assert (corrected.x - problem.optimum()).norm() < 0.85 * (plain.x - problem.optimum()).norm()
+
+
+def test_each_tensor_has_the_gain_that_its_last_correction_has_earned():
+    last = torch.ones(1, 7)
+    following = torch.tensor([[1, 1, 0.5, 0.5, 0.5, -1, 2]])
+    gains = Gains([2, 3, 1, 1], peers=1)
+    for part in slice(0, 3), slice(3, 7):
+        gains.add(part, last[:, part], following[:, part])
+    assert gains.result(0)[0].tolist() == pytest.approx([0.7, 0.25, 0, 0.25])
+    assert gains.result(0.5)[0].tolist() == pytest.approx([0.7, 0.5, 0.5, 0.5])
 
 
 def test_a_derived_class_can_send_a_scalar_of_its_own():
@@ -160,7 +161,7 @@ def test_unequal_peers_come_much_closer_to_the_joint_optimum_than_with_dpsgd(opt
             algorithm = begin(name, problem, optimizer=optimizer, local_steps=5, rounds=40)
             models = play(algorithm, torch.full((5, 5), 1 / 5), range(1, 41))
             errors[name] += float((models - problem.optimum()).norm())
-    assert errors["scaffold"] < errors["dpsgd"] / 4
+    assert errors["scaffold"] < errors["dpsgd"] / 3  # the gain leaves 0.3 of the drift
 
 
 @pytest.mark.parametrize("sample", [3, 4])

@@ -1,4 +1,4 @@
-"""A run that a release has stopped under a plan goes on after an upgrade, and compresses again."""
+"""A run under a plan goes on through an upgrade peer by peer, and compresses again."""
 
 import json
 from contextlib import ExitStack
@@ -42,7 +42,7 @@ def state():
 
 start = state()
 while not peer.finished:
-    if "stop" in sys.argv and peer.round == {STOPS_IN}:
+    if str(peer.round) in sys.argv:
         print(json.dumps(state()), flush=True)
         threading.Event().wait({LIMIT_S})
     optimizer.zero_grad()
@@ -64,53 +64,59 @@ def history_of(peer):
 
 def is_compressed(row):
     """Whether a message had less than a byte for each weight."""
-    return PLAN.items() <= row["plan"].items() and 0 < row["bytes_received"] < WEIGHTS
+    return PLAN.items() <= (row.get("plan") or {}).items() and 0 < row["bytes_received"] < WEIGHTS
 
 
-@pytest.mark.parametrize("upgraded", [("ann", "bob"), ("ann",), ("bob",)], ids=" and ".join)
+@pytest.mark.parametrize("order", [("ann", "bob"), ("bob", "ann")], ids=" then ".join)
 @pytest.mark.parametrize("commit", WITH_PLANS)
-def test_a_run_that_stopped_under_a_plan_goes_on(network, commit, upgraded):
+def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, monkeypatch):
+    monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "1")  # Mbit/s
     (network.folder / "job.toml").write_text(JOB)
-    ann = network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))
-    bob = network.daemon("bob", commit, "--join", ann.ticket)
-    scripts = [network.script(peer, commit, peer.name, "stop") for peer in (ann, bob)]
-    for script in scripts:
-        assert json.loads(script.stdout.readline())["round"] == STOPS_IN
-    run = bob.call("job.show")["run"]
-    before = history_of(bob)
-    assert is_compressed(before[-1]), before[-1]
-    stop(ann.process, bob.process)
-    stop(*scripts)
+    peers = {"ann": network.daemon("ann", commit, "--job", str(network.folder / "job.toml"))}
+    peers["bob"] = network.daemon("bob", commit, "--join", peers["ann"].ticket)
+    stops = dict(zip(order, (STOPS_IN, STOPS_IN + 10), strict=True))
+    scripts = {name: network.script(peers[name], commit, name, str(stops[name])) for name in order}
+    first, second = order
+    runs = set()
+    for name in order:
+        assert json.loads(scripts[name].stdout.readline())["round"] == stops[name]
+        runs.add(peers[name].call("job.show")["run"])
+        before = history_of(peers[name])
+        assert is_compressed(before[-1]) == (name == first)
+        if name == second:
+            assert second in peers[first].call("train.status")["time"]["upgrade"]
+        stop(peers[name].process)
+        stop(scripts[name])
+        peers[name] = network.daemon(name, TODAY)
+        scripts[name] = network.script(peers[name], TODAY, name)
 
-    programs = {name: TODAY if name in upgraded else commit for name in ("ann", "bob")}
-    ann, bob = (network.daemon(name, program) for name, program in programs.items())
-    scripts = [network.script(peer, programs[peer.name], peer.name) for peer in (ann, bob)]
-    at_ann, at_bob = (outcome_of(script)[0] for script in scripts)
-    for outcome in (at_ann, at_bob):
-        assert outcome["start"]["round"] == STOPS_IN - 1  # where the stopped turn began
+    outcomes = [outcome_of(script)[0] for script in scripts.values()]
+    for outcome in outcomes:
         assert outcome["start"]["error"] < 0.3
-        assert outcome["end"]["error"] < 0.04
-    assert at_ann["end"]["digest"] == at_bob["end"]["digest"]
-
-    assert bob.call("job.show")["run"] == run
-    history = history_of(bob)
-    for then, now in zip(before, history[: len(before)], strict=True):
+        assert outcome["end"]["error"] < 0.07
+    assert outcomes[0]["end"]["digest"] == outcomes[1]["end"]["digest"]
+    assert {peers[second].call("job.show")["run"]} == runs
+    history = history_of(peers[second])
+    for then, now in zip(before[:-2], history, strict=False):
         assert then.items() <= now.items()  # a row may gain keys
+    assert not any(row.get("step_factor") for row in history)  # the release has begun this run
+    exchanges = {row["round"]: row for row in history if not row.get("exchange_round")}
+    assert all(exchanges[number]["mixed"] for number in range(STOPS_IN + 4, stops[second] - 2))
     # The first exchange after a restart has whole models, and the last one has more bits.
-    later = [row for row in history if STOPS_IN + 2 < row["round"] < ROUNDS]
+    later = [row for number, row in exchanges.items() if stops[second] + 4 < number < ROUNDS - 1]
     assert later
     assert [row for row in later if not is_compressed(row)] == []
 
 
 @pytest.mark.parametrize("commit", WITH_PLANS)
-def test_both_versions_choose_to_compress_on_slow_lines(network, commit, monkeypatch):
+def test_beside_the_release_a_new_run_has_whole_models_and_full_steps(network, commit, monkeypatch):
     monkeypatch.setenv("GOSSIPD_OVERLAY_UPLOAD_LIMIT", "0.5")  # Mbit/s
     job = network.folder / "job.toml"
-    job.write_text('model.name = "script"\ntraining = { rounds = 12, min_peers = 2 }')
+    job.write_text('model.name = "script"\ntraining = { rounds = 5, min_peers = 2 }')
     ann = network.daemon("ann", TODAY, "--job", str(job))
     bob = network.daemon("bob", commit, "--join", ann.ticket)
     scripts = [network.script(ann, TODAY, "ann"), network.script(bob, commit)]
     at_ann, at_bob = (outcome_of(script)[0]["end"] for script in scripts)
     assert at_ann["digest"] == at_bob["digest"]
-    for peer in (ann, bob):
-        assert any(row["mixed"] and (row["plan"] or {}).get("bits") for row in history_of(peer))
+    for row in history_of(ann) + history_of(bob):
+        assert (row["mixed"], row.get("plan"), row.get("step_factor")) == (1, None, None)

@@ -68,7 +68,7 @@ from gossipd.script.credentials import without_credentials
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness
-from learner.job.defaults import ScriptTraits, as_submitted
+from learner.job.defaults import ScriptTraits, as_shown
 from learner.job.lengths import written_length
 from learner.job.reading import job_from_table, job_from_toml
 from learner.job.references import is_code_reference
@@ -154,8 +154,9 @@ async def show(
         "totals": revealed(posted.job),
         "chosen_keys": list(default_choice.keys) if default_choice else [],
         "has_plan": has_plan(job.notices, posted),
+        "mixes_with_all": default_choice is not None and default_choice.mixes_with_all,
         "fallback": in_words(posted.job, default_choice),
-        "template": None if own_template is None else as_submitted(own_template),
+        "template": None if own_template is None else as_shown(own_template),
         "written_length": None if template is None else _written_length(job, template),
         "job": as_table(posted.job),
     }
@@ -222,6 +223,7 @@ def unposted(settings: Job, config: Config) -> ShownJob:
         "totals": revealed(settings),
         "chosen_keys": [],
         "has_plan": settings.plan.is_named,
+        "mixes_with_all": False,
         "fallback": "",
         "template": None,
         "written_length": None,

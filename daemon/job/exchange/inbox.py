@@ -36,6 +36,7 @@ from daemon.job.state.group import Group
 from daemon.job.state.trust import LAYOUT, SIZE, WRONG_ROUND
 from daemon.job.state.waiting import Transfer
 from gossipd.api.metrics import ExchangePlan
+from learner.job.damping import Scaling
 from learner.job.forms import MixingRow
 from learner.protocol.channel import Buffer
 from overlay.identity.ids import short
@@ -153,6 +154,7 @@ class Gathered:
     idle_s: float = 0.0
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
+    scaling: Scaling = field(default_factory=Scaling)  # of the steps, as the partners have agreed
 
     @property
     def models(self) -> int:

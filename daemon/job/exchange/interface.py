@@ -35,7 +35,7 @@ Terms:
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, Protocol, runtime_checkable
 
 import trio
@@ -46,6 +46,7 @@ from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
+from learner.job.damping import Scaling
 from learner.job.plans import UNPLANNED, Turn
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
@@ -69,6 +70,9 @@ class Setup:
     # Returns whether the run compresses its exchanges by a plan (`planner`). The job's author may
     # announce that after the run has begun.
     has_plan: Callable[[], bool] = lambda: False
+    # The same for whether a small network mixes all with all, and whether steps may be scaled.
+    mixes_with_all: Callable[[], bool] = lambda: False
+    scales_steps: Callable[[], bool] = lambda: False
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +90,7 @@ class Trained:
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
     is_idle: bool = False  # True if the round has taken no training step (`learner.job.lags`)
+    scaling: Scaling = field(default_factory=Scaling)
 
 
 @dataclass(frozen=True, slots=True)

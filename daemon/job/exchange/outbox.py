@@ -146,8 +146,10 @@ class Outbox:
         self._newest_round = max(self._messages)
         self._is_outdated = False
         self._model = None
-        for old in sorted(self._messages)[: -self._rounds_kept()]:
-            del self._messages[old], self._lies[old]
+        # Count rounds and not messages, because a turn may span many rounds.
+        for old in sorted(self._messages)[:-2]:
+            if old <= self._newest_round - self._rounds_kept():
+                del self._messages[old], self._lies[old]
 
     def release(self, number: int) -> None:
         """Free round `number`'s message, unless it is the newest."""

@@ -38,8 +38,16 @@ from gossipd.api.metrics import ExchangePlan
 from learner.job.forms import ChangesOfCopy, ChangesOfJoint, Compressed, Form, Whole, WholeForJoint
 from learner.job.group_plan import Decision, MemberState, decide, group_digest
 from learner.job.planning import MIN_MESSAGE_BYTES, Owner
-from learner.job.plans import UNPLANNED, Turn, has_joint_model, max_span, may_have_plan, workload_of
-from learner.job.sections.plan import PLANS_SINCE
+from learner.job.plans import (
+    UNPLANNED,
+    Turn,
+    has_joint_model,
+    max_span,
+    may_have_plan,
+    topology_for,
+    workload_of,
+)
+from learner.job.sections.plan import DAMPING_SINCE, PLANS_SINCE
 from learner.protocol.channel import Buffer
 from learner.protocol.messages import Encode, Encoded, LocalDone, Mixed
 from overlay.identity.ids import short
@@ -168,10 +176,13 @@ class Planner:
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
-        await self._link_with_all(is_planned and self._is_with_all)
+        await self._link_with_all(
+            (is_planned or self._setup.mixes_with_all()) and self._is_with_all
+        )
+        self._choose_graph()
         # All links share this peer's line, so each transfer needs only its part of MIN_RATE.
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
-        waits_for_all = has_plan and self._all_have_plans()
+        waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
         self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
         # Step 2: without a plan, run a normal round. `Turn()` is one round without overlap; any
         # other turn was agreed in the last exchange, and is still taken.
@@ -187,7 +198,7 @@ class Planner:
         # training.
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
-        if not self._job.plan.is_fixed and self._all_have_plans():
+        if not self._job.plan.is_fixed and self._all_speak(DAMPING_SINCE):
             await self.rates.probe(self._partners())
         if self._base is not None:
             self._publish_conditions(self._base)
@@ -255,7 +266,9 @@ class Planner:
         overlay = local.overlay
         others = set(overlay.graph.learners()) - {overlay.my_id}
         # No request is needed if the topology links this peer with all members anyway.
-        is_wanted = is_wanted and not others <= overlay.graph.topology.links(overlay.my_id)
+        is_jobs_graph = overlay.graph.choice.name == self._job.gossip.topology
+        if is_jobs_graph and others <= overlay.graph.topology.links(overlay.my_id):
+            is_wanted = False
         if overlay.graph.choice.links_all == is_wanted:
             return
         overlay.set_topology(replace(overlay.graph.choice, links_all=is_wanted))
@@ -263,6 +276,20 @@ class Planner:
         with trio.move_on_after(LINKS_S):
             while is_wanted and not all(map(local.view.state, others)):
                 await local.changed()
+
+    def _choose_graph(self) -> None:
+        """Mix all with all while the network is small, unless a member's release would not."""
+        if not self._setup.mixes_with_all():
+            return
+        overlay = self._local.overlay
+        learners = overlay.graph.learners()
+        name = self._job.gossip.topology
+        if all(
+            overlay.version_of(peer) >= DAMPING_SINCE for peer in overlay.links.keys() & learners
+        ):
+            name = topology_for(self._job, len(learners))
+        if overlay.graph.choice.name != name:
+            overlay.set_topology(replace(overlay.graph.choice, name=name))
 
     def _partners(self) -> list[str]:
         """List the linked members that train with this peer, unless their lines are too slow."""
@@ -273,10 +300,10 @@ class Planner:
         partners = local.view.partners(local.train_state(), linked, lead=self.lead)
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
 
-    def _all_have_plans(self) -> bool:
-        """Whether all partners run a release that knows plans."""
+    def _all_speak(self, version: int) -> bool:
+        """Whether all partners have this version of the protocol."""
         overlay = self._local.overlay
-        return all(overlay.version_of(peer) >= PLANS_SINCE for peer in self._partners())
+        return all(overlay.version_of(peer) >= version for peer in self._partners())
 
     def _publish_conditions(self, base: str) -> None:
         """Build this peer's conditions for the current exchange, and send them to all
@@ -309,7 +336,7 @@ class Planner:
         learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may lag
         for peer in peers:
             may_train = peer in learners and not local.ignores(peer)
-            if may_train and local.overlay.version_of(peer) >= PLANS_SINCE:
+            if may_train and local.overlay.version_of(peer) >= DAMPING_SINCE:
                 local.send(peer, self._own_conditions)
 
     async def _await_conditions(self) -> list[str]:
@@ -326,7 +353,7 @@ class Planner:
                     peer not in self._conditions_of and local.view.has_announced(peer)
                     for peer in partners
                 )
-                if is_unplanned or not self._all_have_plans():
+                if is_unplanned or not self._all_speak(DAMPING_SINCE):
                     # A partner that is ahead still counts, if this peer has to catch up with it.
                     return [peer for peer in partners if self.is_ahead(peer)]
                 # Wait for the partners whose newest conditions are for an earlier exchange, as long

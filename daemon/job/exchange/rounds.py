@@ -77,6 +77,7 @@ from daemon.job.state.messages import (
     Receipt,
 )
 from daemon.job.state.topics import MERGE
+from learner.job import damping
 from learner.job.algorithms import SCAFFOLD
 from learner.job.forms import Compressed, JointForm, MixingRow
 from learner.job.lags import Lags
@@ -134,6 +135,8 @@ class RoundExchange:
         self._receivers = Receivers()
         # Handles idle peers, whose messages have no new training steps, for example in the weights.
         self._lags = Lags(job)
+        self._scales_steps = setup.scales_steps
+        self._scaling = damping.Scaling()  # as it is announced in this round
         # `_inbox` downloads the partners' messages, `_gathering` decides how long to wait for them,
         # and `_outbox` keeps this peer's messages for the partners to fetch.
         self._inbox = Inbox(
@@ -333,6 +336,11 @@ class RoundExchange:
         if not trained.is_idle:
             self._lags.on_steps(number)
         self._background.is_idle = trained.is_idle
+        self._scaling = damping.Scaling()
+        if trained.scaling.kind and self._scales_steps():
+            self._scaling = damping.announced(
+                trained.scaling, is_complete=is_complete(self._local, number)
+            )
         # Step 1: exchange the messages. A peer that is cut off from the others exchanges nothing,
         # and its round does not count.
         if trained.is_cut_off:
@@ -342,9 +350,14 @@ class RoundExchange:
             if self._lags.own(number):
                 await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
+        row = self._weigh(number, gathered.row, trained.message.message)
+        scalings = {
+            peer: _scaling_in(self._local.view.announced(peer, number)) for peer in row.weights
+        }
         gathered = replace(
             gathered,
-            row=self._weigh(number, gathered.row, trained.message.message),
+            row=row,
+            scaling=damping.agreed(row, self._scaling, scalings),
             copies=self._store.held,
             exchanged=self._exchanged,
             waited_s=gathered.waited_s + planner.waited_s,
@@ -569,6 +582,10 @@ class RoundExchange:
                 line_s,
                 lag,
                 text_of(self.planner.decision.form),
+                self._scaling.kind,
+                self._scaling.damping,
+                self._scaling.rate_share,
+                self._scaling.distance,
             )
 
         self._announced = note_of(NOTHING)
@@ -632,3 +649,9 @@ class RoundExchange:
         if message is None or isinstance(form, Compressed):
             return False
         return len(message.vectors) != self._configured.message_bytes
+
+
+def _scaling_in(note: Announce | None) -> damping.Scaling:
+    if note is None:
+        return damping.Scaling()
+    return damping.Scaling(note.optimizer, note.damping, note.rate_share, note.distance)

@@ -27,6 +27,7 @@ from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.combinations import allows_clock
 from learner.job.pace import MAX_SCALE
+from learner.job.plans import may_have_plan
 from learner.job.settings import Job
 
 # Warn after this many successive rounds without another peer's model. If an exchange takes several
@@ -119,6 +120,12 @@ class Pace:
         return f"{self.author}, who submitted the job, is told to use" if self.author else "Use"
 
     @property
+    def _local_steps(self) -> str:
+        """Name that setting. A job that names it has the automatic plan only if it says so."""
+        could_lose_plan = may_have_plan(self.job) and not self.job.plan.is_named
+        return "training.local_steps" + (" (with plan.auto = true)" if could_lose_plan else "")
+
+    @property
     def _has_fragments(self) -> bool:
         return self.job.gossip.fragments > 1
 
@@ -184,7 +191,7 @@ class Pace:
             f"the connection to {slow} of {neighbours} neighbours is too slow for a round: a"
             f" message of {self.message_bytes / 1e6:.1f} MB{duration}",
             Remedy(
-                f"{effect}. {self._remedy_prefix}{remedy} more training.local_steps per round,"
+                f"{effect}. {self._remedy_prefix}{remedy} more {self._local_steps} per round,"
                 " or a smaller model",
                 page=TELL_FOUNDER,
             ),
@@ -198,11 +205,11 @@ class Pace:
         elif job.training.round_s:  # a single step takes longer than a round
             remedy = "a longer training.round_s, or a smaller training.batch_size"
         elif allows_clock(job):
-            remedy = "fewer training.local_steps, a smaller model, or training.round_s"
+            remedy = f"fewer {self._local_steps}, a smaller model, or training.round_s"
         elif job.privacy.secure_aggregation:  # secure aggregation does not allow the async mode
             remedy = "fewer training.local_steps, or a smaller model"
         else:
-            remedy = 'fewer training.local_steps, a smaller model, or training.mode = "async"'
+            remedy = f'fewer {self._local_steps}, a smaller model, or training.mode = "async"'
         times = (
             f"its local work takes {local_s:.1f} s, and they finished theirs {early_s:.1f} s"
             " earlier"

@@ -21,11 +21,11 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.time_use import MIN_LOST_S, Limit
 from daemon.job.state.waiting import MIN_RATE
 from gossipd.api.training import TimeUse
-from gossipd.quantities import data_size, plan_in_words
+from gossipd.quantities import data_size, factor_in_words, plan_in_words
 from learner.job.combinations import allows_clock
 from learner.job.planning import MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
-from learner.job.sections.plan import PLANS_SINCE
+from learner.job.sections.plan import DAMPING_SINCE
 from learner.job.settings import Job
 
 SEE_MANUAL = "see gossipd manual bandwidth"
@@ -71,6 +71,8 @@ class TimeReport:
             "bytes_sent": time_use.whole.bytes_sent,
             "bytes_received": time_use.whole.bytes_received,
             "plan": time_use.usual_plan if is_over else time_use.plan,
+            "step_factor": time_use.step_factor,
+            "upgrade": self._upgrade() if self._has_plan else "",
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",
@@ -89,6 +91,8 @@ class TimeReport:
                 f" received {data_size(time['bytes_received'])}"
             )
             lines.append(f"{line}; plan: {plan_in_words(time['plan'])}" if time["plan"] else line)
+        if time["step_factor"] < 1:
+            lines.append(f"the last steps were {factor_in_words(time['step_factor'])}")
         if time["limit"]:
             lines.append(f"the run was limited by {time['limit']}; {time['advice']}")
         if time["too_slow"]:
@@ -144,12 +148,9 @@ class TimeReport:
         """Say what shortens the transfers, or makes them rarer."""
         job = self._job
         local = self._local
-        overlay = local.overlay
-        older = [peer for peer in overlay.links if overlay.version_of(peer) < PLANS_SINCE]
         if obstacle := why_no_plan(job):
             remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"
-        elif older:
-            remedy = f"compression needs a newer gossipd at {local.names_of(older)}"
+        elif remedy := self._upgrade():
             if not self._has_plan:
                 remedy += ", and plan.auto = true in the job"
         elif job.plan.is_fixed:
@@ -159,14 +160,23 @@ class TimeReport:
                 "the plan saves what it can without harm to the model. A faster line helps"
                 " (check overlay.upload_limit), or fewer trained weights (LoRA), or a larger batch"
             )
-        elif self._has_plan:  # a job that sets its number of steps has no plan by default
-            remedy = self._submit_with(f"{self._longer_rounds()} and plan.auto = true")
-        # The model is so small that round trips take the time, and compression would not help.
-        elif local.progress.model.size_bytes < MIN_MESSAGE_BYTES:
+        elif self._has_plan or local.progress.model.size_bytes < MIN_MESSAGE_BYTES:
             remedy = self._submit_with(self._longer_rounds())
         else:
             remedy = self._submit_with("plan.auto = true")
         return f"{remedy}; {SEE_MANUAL}"
+
+    def _upgrade(self) -> str:
+        """Name the partners beside which whole models are sent; '' if there are none."""
+        overlay = self._local.overlay
+        older = [
+            peer
+            for peer in overlay.links
+            if overlay.version_of(peer) < DAMPING_SINCE and peer in overlay.graph.learners()
+        ]
+        return (
+            f"compression needs a newer gossipd at {self._local.names_of(older)}" if older else ""
+        )
 
     def _too_slow(self, peers: Collection[str]) -> str:
         text = f"the connection to {self._local.names_of(peers)} is too slow for a round"
@@ -179,6 +189,8 @@ class TimeReport:
         training = self._job.training
         if training.round_s:
             return "a longer training.round_s"
+        if self._has_plan and not self._job.plan.is_named:  # `local_steps` alone would end the plan
+            return "more training.local_steps and plan.auto = true"
         return f"more training.{'local_epochs' if training.local_epochs else 'local_steps'}"
 
     def _submit_with(self, change: str) -> str:

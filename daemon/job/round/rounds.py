@@ -127,7 +127,13 @@ class Rounds:
         partners = self._counter.partners()
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
-            number, message, done.seconds, is_cut_off, is_run_over, is_idle=not done.steps
+            number,
+            message,
+            done.seconds,
+            is_cut_off,
+            is_run_over,
+            is_idle=not done.steps,
+            scaling=done.scaling,
         )
         averaged = await self._average(trained, rests=rests)
         del message, trained  # a large message needs no memory during the evaluation
@@ -282,6 +288,7 @@ class Rounds:
             unweighted=gathered.unweighted,
             copies=gathered.copies,
             counts=counts,
+            scaling=gathered.scaling,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
         mixed, vectors = await self._work.call(command, Mixed, payload)
@@ -344,6 +351,7 @@ class Rounds:
             step_scale=round(done.scale, 6) if job.training.round_s else None,
             steps_s=done.steps_s or None,
             plan=gathered.plan,
+            step_factor=round(done.step_factor, 4) if done.step_factor < 1 else None,
             early_s=gathered.early_s,
             exchange_s=gathered.exchange_s,
             slow_peers=gathered.slow,

@@ -41,7 +41,7 @@ from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
 from gossipd.script.frozen import agree
-from learner.job.sections.plan import MAX_FIXED_ROUNDS, PLANS_SINCE
+from learner.job.sections.plan import DAMPING_SINCE, MAX_FIXED_ROUNDS, PLANS_SINCE
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
@@ -287,6 +287,8 @@ class Announce(Packed, frozen=True, tag="round"):
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
       is idle (`learner.job.lags`).
     - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
+    - `optimizer`, `damping`, `rate_share`, `distance`: how the sender scales its steps
+      (`learner.job.damping`).
     """
 
     run: str
@@ -298,6 +300,10 @@ class Announce(Packed, frozen=True, tag="round"):
     line_s: Annotated[float, since(LINES_SINCE)] = 0.0
     lag: Annotated[int, since(IDLE_SINCE)] = 0
     form: Annotated[str, msgspec.Meta(max_length=64), since(PLANS_SINCE)] = ""
+    optimizer: Annotated[str, msgspec.Meta(max_length=16), since(DAMPING_SINCE)] = ""
+    damping: Annotated[float, msgspec.Meta(ge=0, le=1), since(DAMPING_SINCE)] = 0.0
+    rate_share: Annotated[float, msgspec.Meta(ge=0, le=1), since(DAMPING_SINCE)] = 0.0
+    distance: Annotated[int, msgspec.Meta(ge=0, le=1000), since(DAMPING_SINCE)] = 0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.lag)

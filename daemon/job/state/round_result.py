@@ -80,6 +80,8 @@ class RoundResult:
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
     # The plan of the exchange; None if the exchange was as without a plan.
     plan: ExchangePlan | None = None
+    step_factor: float | None = None  # by which `scaffold` has shortened the steps
+    exchange_round: int | None = None  # for a round within a turn: the turn's last round
 
     # Only for the monitors; these are not stored.
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
@@ -134,6 +136,40 @@ class RoundResult:
             if row.get(key) is None:
                 row.pop(key, None)
         return row
+
+    def by_round(self) -> list[RoundResult]:
+        """Split the result of a turn into one for each of its rounds. They share the time of the
+        steps equally; the last one has the exchange and the evaluations."""
+        if self.span == 1:
+            return [self]
+        local_s = (self.local_s or 0.0) / self.span
+        steps_s = self.steps_s and self.steps_s / self.span
+        within = RoundResult(
+            neighbours=0,
+            mixed=0,
+            missing=0,
+            slow=0,
+            wait_s=0.0,
+            own_weight=1.0,
+            weights={},
+            loss=self.loss,
+            exchanged=[],
+            spectral_gap=self.spectral_gap,
+            local_s=local_s,
+            mix_s=0.0,
+            round_s=min(local_s, (self.round_s or 0.0) / self.span),
+            bytes_sent=0,
+            bytes_received=0,
+            steps_s=steps_s,
+            step_factor=self.step_factor,
+            exchange_round=self.round,
+        )
+        earlier = [
+            replace(within, round=number)
+            for number in range(self.round - self.span + 1, self.round)
+        ]
+        round_s = (self.round_s or 0.0) - len(earlier) * (within.round_s or 0.0)
+        return [*earlier, replace(self, local_s=local_s, steps_s=steps_s, round_s=round_s)]
 
     def with_halves(self, by: str) -> RoundResult:
         """Return a copy with `choosing` and `reporting` filled in from its evaluation. `by` is the
@@ -190,6 +226,8 @@ SPARSE = (
     "step_scale",
     "steps_s",
     "plan",
+    "step_factor",
+    "exchange_round",
 )
 # The status shows the newest value of these.
 IN_STATUS = tuple(

@@ -104,6 +104,7 @@ class TimeUse:
     """The times of one run at this peer, since its daemon has started."""
 
     def __init__(self) -> None:
+        self.step_factor = 1.0  # of the last steps
         self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
@@ -149,6 +150,7 @@ class TimeUse:
                 transfers_s=waited_s - lost_to_partners_s,
             )
             self._recent.append(times)
+            self.step_factor = result.step_factor or 1.0
         self.whole += times
 
     def judged(self, *, is_over: bool) -> Times:

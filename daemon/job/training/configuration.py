@@ -370,11 +370,11 @@ class Configuration:
         )
 
     async def _history(self, run: str) -> list[RoundResult]:
-        """The newest stored metrics of a run, oldest first."""
+        """The newest stored metrics of a run's exchanges, oldest first."""
         store = self._store
         await self._local.rounds.write()
         rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
-        return [RoundResult.from_json(row) for row in rows]
+        return [RoundResult.from_json(row) for row in rows if "exchange_round" not in row]
 
     async def _inputs_digest(self, run: str, configured: Configured) -> str:
         """Return the digest of the model's inputs, which neighbours compare with their own digests.

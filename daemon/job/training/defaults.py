@@ -63,7 +63,7 @@ from learner.job.defaults import (
     without_correction,
 )
 from learner.job.lengths import LENGTH_KEYS, WrittenLength
-from learner.job.plans import may_have_plan
+from learner.job.plans import leaves_graph, may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
@@ -88,6 +88,8 @@ class Choice:
     - `plans`: true if models are sent as with the setting `plan.auto`.
     - `length`: what the author's file says about a run's length. None from release 0.5.0, which
       does not send it.
+    - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
+    - `scales_steps`: true if `scaffold` may scale the steps, as in all runs since 0.7.0.
     """
 
     keys: tuple[str, ...] = ()
@@ -96,10 +98,15 @@ class Choice:
     gives_way: bool = False
     plans: bool = False
     length: WrittenLength | None = None
+    mixes_with_all: bool = False
+    scales_steps: bool = False
 
 
 def _encode(choice: Choice) -> str:
-    return json.dumps({key: value for key, value in asdict(choice).items() if value is not None})
+    table = asdict(choice)
+    if not choice.scales_steps:  # the choice of an earlier release keeps its text
+        del table["scales_steps"], table["mixes_with_all"]
+    return json.dumps({key: value for key, value in table.items() if value is not None})
 
 
 def _decode_length(table: Any) -> WrittenLength | None:
@@ -122,6 +129,8 @@ def _decode(text: str) -> Choice:
             bool(table["gives_way"]),
             bool(table.get("plans")),  # release 0.5.0 does not send this key
             _decode_length(table.get("length")),
+            bool(table.get("mixes_with_all")),
+            bool(table.get("scales_steps")),
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None
@@ -182,6 +191,7 @@ class Defaults:
         # to gossipd too.
         open_settings = open_keys(job)
         wants_plan = job.leaves_plan
+        is_graph_open = leaves_graph(job)
         traits = script or ScriptTraits()
         posted = self._board.posted
         last_choice = self.current()
@@ -199,6 +209,7 @@ class Defaults:
             wants_plan = (
                 last_choice.plans and job.training.local_steps == posted.job.training.local_steps
             )
+            is_graph_open = is_graph_open and last_choice.mixes_with_all
             traits = script or last_choice.script
             # A script's submission keeps the last choice if the script reports nothing new about
             # itself, or if the run has trained already.
@@ -207,7 +218,7 @@ class Defaults:
                 return job, last_choice
         # The job names its algorithm, so there is nothing to choose.
         if NAME not in open_settings:
-            return job, Choice()
+            return job, Choice(mixes_with_all=is_graph_open and job.plan.auto, scales_steps=True)
         job, reason = choose(
             job,
             open_settings,
@@ -217,7 +228,14 @@ class Defaults:
         )
         # Scripts that are written for the Flower framework get no plan.
         wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
-        return job, Choice(open_settings, reason[:MAX_REASON], traits, plans=wants_plan)
+        return job, Choice(
+            open_settings,
+            reason[:MAX_REASON],
+            traits,
+            plans=wants_plan,
+            mixes_with_all=is_graph_open and (wants_plan or job.plan.auto),
+            scales_steps=True,
+        )
 
     def announce(self, posted: PostedJob, choice: Choice) -> None:
         """Tell all members the choice for a job that this peer has submitted."""

@@ -490,8 +490,8 @@ class Loop:
     def _record(self, result: RoundResult) -> None:
         """Show, report and store a result."""
         local = self._local
-        row = result.to_json()
-        self._last_result = result
+        of_rounds = result.by_round()
+        self._last_result = of_rounds[-1]
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
@@ -503,8 +503,10 @@ class Loop:
             last = local.progress.results.last or {}
             held_out = local.progress.data.held_out or last.get("groups", 0)
             local.sharing.share(held_out, self._records_of_round(result))
-        local.events.add("train.round", {"round": result.round, **row})
-        local.rounds.add(self._run, result.round, row)
+        for of_round in of_rounds:
+            row = of_round.to_json()
+            local.events.add("train.round", {"round": of_round.round, **row})
+            local.rounds.add(self._run, of_round.round, row)
 
     def _records_of_round(self, result: RoundResult) -> int:
         """How many different records a round trains on; 0 if a script does not say."""

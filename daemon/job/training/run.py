@@ -70,7 +70,7 @@ from daemon.job.training.bootstrap import (
     model_parts,
 )
 from daemon.job.training.configuration import Start
-from daemon.job.training.defaults import has_plan
+from daemon.job.training.defaults import Choice, choice_of, has_plan
 from daemon.job.training.failed_epsilon import mark_if_new
 from daemon.job.training.loop import Loop
 from learner.job.algorithms import SCAFFOLD
@@ -143,9 +143,21 @@ class Run:
             """
             return not start.lies and has_plan(notices, start.posted)
 
+        def choice() -> Choice:
+            return choice_of(notices, start.posted) or Choice()
+
         # The rounds: the kind of exchange that the job asks for, and the count of completed rounds.
         setup = Setup(
-            local, watched, nursery, run, job, shareable_reply, self._take_model, is_planned
+            local,
+            watched,
+            nursery,
+            run,
+            job,
+            shareable_reply,
+            self._take_model,
+            is_planned,
+            mixes_with_all=lambda: choice().mixes_with_all,
+            scales_steps=lambda: choice().scales_steps,
         )
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(

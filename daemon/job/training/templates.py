@@ -47,6 +47,7 @@ from learner.job.lengths import (
     with_length_of,
     written_length,
 )
+from learner.job.plans import leaves_graph
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Experiment, Job
 
@@ -207,6 +208,11 @@ def template_of(posted: Job, choice: Choice) -> Job:
     """
     length = written_length(posted) if choice.length is None else choice.length
     job = as_written(replace(posted, experiment=Experiment()), length)
+    # An author with this release has withheld all with all only if its file names the graph.
+    could_mix_with_all = (
+        choice.scales_steps and (choice.plans or posted.plan.auto) and leaves_graph(job)
+    )
+    job = replace(job, names_graph=could_mix_with_all and not choice.mixes_with_all)
     if not choice.keys:
         return job
     # gossipd has chosen the algorithm, so the file has at most the weighting in [algorithm].

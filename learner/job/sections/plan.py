@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from learner.schema import setting
 
 PLANS_SINCE = 22  # the protocol version
+DAMPING_SINCE = 23  # the version with scaled steps, and with today's compressed messages
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
 
@@ -23,7 +24,7 @@ class PlanSettings:
 
     auto: bool = setting(
         False,
-        "gossipd chooses bits, rounds and overlap from the measured times of steps and transfers."
+        "gossipd chooses bits and rounds from the measured times of steps and transfers."
         " A job for scripts has this unless it names its algorithm, gossip.wire,"
         " training.local_steps, training.delay or a key of this section",
         since=PLANS_SINCE,

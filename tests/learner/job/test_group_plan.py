@@ -13,7 +13,7 @@ from learner.job.reading import job_from_table
 
 A, B, C = (letter * 52 for letter in "abc")
 JOB = job_from_table({"model": {"name": "script"}, "training": {"rounds": 100}}, source="test")
-WORKLOAD = Workload(10_000_000, 50_000_000, 10, 100, True)
+WORKLOAD = Workload(10_000_000, 50_000_000, 10, 75, True)
 SLOW = 6e6  # bytes a second
 
 
@@ -38,7 +38,7 @@ def among_neighbours(conditions, rounds_left=95):
 def test_all_members_find_the_same_form_and_turn():
     decisions = [replace(decided(notes(), me=me), partners=None) for me in (A, B, C)]
     assert decisions == [decisions[0]] * 3
-    assert (decisions[0].form, decisions[0].next_turn.overlap > 0) == (ChangesOfJoint("base"), True)
+    assert (decisions[0].form, decisions[0].next_turn == Turn(2)) == (ChangesOfJoint("base"), True)
     assert decided(notes(rate=1e10)) == Decision()
 
 
@@ -49,7 +49,7 @@ def test_the_plan_follows_the_owner_with_the_slowest_steps():
 
 
 def test_the_slow_sender_gets_the_fewest_bits_in_any_order_of_the_notes():
-    conditions = notes(rates={A: SLOW, B: SLOW / 5})
+    conditions = notes(rates={A: SLOW, B: SLOW / 8})
     for order in permutations(conditions.items()):
         a, b, c = (decided(dict(order), me=me).bits for me in (A, B, C))
         assert b < a == c
@@ -67,7 +67,7 @@ def test_another_base_is_repaired_by_whole_messages():
 def test_members_that_do_not_all_mix_with_each_other_gossip_in_every_round():
     apart = notes(rate=SLOW / 5, base="other", group=2)
     first = decided(apart)
-    assert (first.form, first.next_turn.span) == (WholeForJoint(), 2)
+    assert (first.form, first.next_turn.span) == (WholeForJoint(), 3)
     second = decided(apart, last=first)
     assert (second.form, second.next_turn) == (Whole(), Turn())
 
@@ -78,7 +78,7 @@ def test_a_script_that_follows_no_plan_leaves_compression_only():
 
 
 def test_a_note_cannot_put_off_the_next_exchange():
-    assert decided(notes(overlap=1_000_000)).next_turn.span == 3
+    assert decided(notes(overlap=1_000_000)).next_turn.span == 4
 
 
 def test_steps_that_take_no_time_are_none():

@@ -3,13 +3,13 @@ import pytest
 from learner.job.defaults import as_submitted
 from learner.job.planning import (
     ENOUGH_BITS,
-    MAX_STEPS,
     MIN_OWN_BITS,
     Owner,
     Plan,
     Workload,
     plan_exchange,
 )
+from learner.job.plans import with_chosen_graph
 from learner.job.reading import job_from_json, job_from_table
 from learner.schema import SchemaError
 
@@ -18,10 +18,10 @@ MBIT = 125_000
 
 
 def planned(
-    *mbits, steps_s=1.0, work_s=0.0, whole_s=0.0, weights=WEIGHTS, rounds=100, can_overlap=True
+    *mbits, steps_s=1.0, work_s=0.0, whole_s=0.0, weights=WEIGHTS, rounds=100, can_span=True
 ):
     """The plan of owners with these uplinks, and the share of their time in steps."""
-    workload = Workload(weights, 5 * weights, 10, rounds, can_overlap)
+    workload = Workload(weights, 5 * weights, 10, rounds, can_span)
     owners = [Owner(steps_s, work_s, MBIT * mbit / (len(mbits) - 1), whole_s) for mbit in mbits]
     plan = plan_exchange(workload, owners)
     bits = plan.bits or [40] * len(owners)
@@ -42,39 +42,37 @@ def test_nothing_changes_where_nothing_is_gained(options):
     assert planned(100, 100, 100, 100, **options)[0] == Plan()
 
 
-def test_compression_comes_before_overlap():
+def test_compression_comes_before_longer_turns():
     plan, share = planned(100, 100, 100, 100, steps_s=10.0)
     assert (plan.rounds, plan.overlap) == (1, 0)
     assert share > 0.85
 
 
-@pytest.mark.parametrize(
-    ("mbits", "min_share"),
-    [([100] * 4, 0.85), ([100] * 8, 0.7), ([100, 100, 100, 20], 0.65), ([20] * 4, 0.45)],
-)
-def test_steps_take_most_of_the_time_on_ordinary_lines(mbits, min_share):
-    plan, share = planned(*mbits)
-    assert share > min_share
-    assert plan.overlap < 10 * plan.rounds <= MAX_STEPS
+@pytest.mark.parametrize("mbits", [[100] * 4, [100] * 8, [100, 100, 100, 20], [20] * 4])
+@pytest.mark.parametrize("weights", [10**7, 10**8])
+def test_a_long_run_has_enough_bits_in_turns_of_two_to_three_exchanges(mbits, weights):
+    plan, share = planned(*mbits, weights=weights, rounds=10_000)
+    assert (min(plan.bits), plan.overlap) == (ENOUGH_BITS, 0)
+    assert 0.66 < share < 0.75
 
 
 def test_a_slow_owner_sends_less_but_the_others_wait_at_the_floor():
-    plan, share = planned(100, 100, 100, 1)
+    plan, share = planned(100, 100, 100, 1, rounds=50)
     assert plan.bits[-1] == pytest.approx(MIN_OWN_BITS * 10 * plan.rounds, abs=0.01)
     assert plan.bits[0] > plan.bits[-1]
     assert share < 0.1
 
 
-def test_whole_models_overlap_if_the_arithmetic_takes_longer_than_the_line():
+def test_whole_models_stay_if_the_arithmetic_takes_longer_than_the_line():
     plan, share = planned(10_000, 10_000, work_s=1.5, whole_s=0.5)
-    assert (plan.bits, plan.rounds) == ((), 1)
-    assert share > 0.85
+    assert (plan.bits, plan.rounds) == ((), 2)
+    assert share > 0.66
 
 
 def test_changes_stay_if_their_arithmetic_is_quicker_than_a_whole_exchange():
     plan, share = planned(100, 100, work_s=2.5, whole_s=0.5)
-    assert (plan.bits, plan.rounds) == ((3.0, 3.0), 3)
-    assert share > 0.85
+    assert (plan.bits, plan.rounds) == ((3.0, 3.0), 4)
+    assert share > 0.5
 
 
 def test_a_slow_whole_exchange_does_not_count_as_the_time_for_changes():
@@ -83,13 +81,13 @@ def test_a_slow_whole_exchange_does_not_count_as_the_time_for_changes():
 
 
 def test_rounds_of_an_unknown_number_of_steps_get_enough_bits():
-    workload = Workload(WEIGHTS, 5 * WEIGHTS, 10, 100, can_overlap=False, counts_steps=False)
+    workload = Workload(WEIGHTS, 5 * WEIGHTS, 10, 100, can_span=False, counts_steps=False)
     assert plan_exchange(workload, [Owner(5.0, 0.3, 30 * MBIT)] * 4).bits == (ENOUGH_BITS,) * 4
 
 
 def test_a_short_run_keeps_its_exchanges_and_some_jobs_only_compress():
     assert planned(20, 20, 20, 20, rounds=20)[0].rounds == 1
-    plan, _ = planned(20, 20, 20, 20, can_overlap=False)
+    plan, _ = planned(20, 20, 20, 20, can_span=False)
     assert (plan.rounds, plan.overlap) == (1, 0)
     assert plan.bits
 
@@ -131,3 +129,21 @@ def test_a_job_leaves_its_plan_open_unless_it_names_its_exchange(table, leaves_p
 def test_an_impossible_plan_is_refused(table, problem):
     with pytest.raises(SchemaError, match=problem):
         script_job(**table)
+
+
+@pytest.mark.parametrize(
+    ("owners", "table", "topology"),
+    [
+        (8, {}, "complete"),
+        (16, {"algorithm": "dpsgd", "plan": {"auto": True}}, "complete"),
+        (17, {}, "expander"),
+        (8, {"gossip": {"topology": "expander"}}, "expander"),
+        (8, {"gossip": {"degree": 6}}, "expander"),
+        (8, {"gossip": {"topology": "ring"}}, "ring"),
+        (8, {"plan": {"auto": False}}, "expander"),
+    ],
+)
+def test_up_to_16_owners_mix_with_all_unless_the_job_names_its_graph(owners, table, topology):
+    job = script_job(partition={"parts": owners}, **table)
+    for read in job, job_from_table(as_submitted(job), source="test"):
+        assert with_chosen_graph(read).gossip.topology == topology

@@ -8,10 +8,9 @@ import torch
 
 from learner.aggregation.pieces import first_row
 from learner.algorithms.joint import START
-from learner.algorithms.scaffold_evidence import update_sparse_gain
 from learner.errors import LearnerError
 from learner.exchange.interface import Arrival
-from learner.exchange.joint_model import JointModel
+from learner.exchange.joint_model import REMAINDER, JointModel
 from learner.exchange.neighbour_copies import NeighbourCopies
 from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import Changes
@@ -34,6 +33,10 @@ def with_batch_norm(*_, **__):
     )
 
 
+def mean_remainder(peers):
+    return sum(group.memory.get(REMAINDER, 0) for group in peers.groups) / len(peers.groups)
+
+
 @pytest.fixture
 def planned(make_job):
     def make(topology="complete", *, bits=2.0, rounds=8, **changes):
@@ -51,8 +54,10 @@ def test_an_exchange_keeps_the_mean_and_sends_about_its_bits(planned, topology):
     peers = build(planned(topology))
     peers.keeps_local = True
     for _ in range(4):
+        unsent = mean_remainder(peers)
         peers.step()
-        assert torch.allclose(peers.x.mean(0), peers.local.mean(0), atol=1e-6)
+        error = peers.x.mean(0) + mean_remainder(peers) - peers.local.mean(0) - unsent
+        assert (error.abs() > 1e-6).sum() <= 8  # each tensor's extremes may be clamped
         assert peers.x.std(0).norm() < 0.8 * peers.local.std(0).norm()
     receivers = 3 if topology == "complete" else 2
     assert 8 * peers.bytes_sent[0] / (4 * receivers * WEIGHTS) == pytest.approx(2, rel=0.35)
@@ -65,30 +70,15 @@ def test_weights_and_tracker_together_use_the_planned_bits(planned):
     assert 8 * peers.bytes_sent[0] / (4 * 3 * WEIGHTS) == pytest.approx(6, rel=0.15)
 
 
-def test_a_gain_rises_only_where_the_gradients_ask_for_its_correction():
-    gain = torch.full((2,), 0.5)
-    correction = torch.tensor([1.0, -1.0])
-    update_sparse_gain(
-        gain,
-        correction=correction,
-        next_correction=correction,
-        own_gradient=torch.zeros(2),
-        mean_gradient=torch.ones(2),
-    )
-    assert gain[0] > 0.5 > gain[1]
-
-
-def test_with_many_bits_the_joint_model_of_scaffold_follows_the_mean_of_all_models(planned):
-    """The lookahead must be in the joint model, and not in what the peers have yet to send."""
+def test_the_lookahead_is_in_the_joint_model_and_not_in_the_remainders(planned):
     peers = build(planned(bits=8.0, rounds=20, algorithm={"name": "scaffold"}))
     for _ in range(12):
-        before = peers.x.mean(0)
+        before = peers.x[0].clone()
         peers.step()
     memory = peers.groups[0].memory
     lookahead = (memory["beta"] * memory["momentum"]).float().norm()
-    mean = peers.x.mean(0)
-    assert lookahead > 0.1 * (mean - before).norm()
-    assert (memory[START][0] - mean).norm() < 0.3 * lookahead
+    assert lookahead > 0.1 * (peers.x[0] - before).norm()
+    assert mean_remainder(peers).norm() < 0.3 * lookahead
 
 
 @pytest.mark.parametrize("topology", GRAPHS)
@@ -119,6 +109,7 @@ def test_all_have_the_same_joint_model_and_end_with_it(planned, algorithm, chang
         peers.step()
         first, *others = (group.memory[START] for group in peers.groups)
         assert all(first.equal(other) for other in others)
+        assert (peers.shared == peers.shared[0]).all()
     peers.step()
     assert (peers.shared == peers.shared[0]).all()
 
@@ -158,27 +149,49 @@ def messages_of(peers, edit=lambda x: None):
     return models, messages
 
 
-def changes_of(models, messages, bits, *, is_last=False):
+def changes_of(models, messages, bits):
     """Return each peer's message as changes of the joint model, with the weight 1."""
-    command = Encode(1, ChangesOfJoint(models[0].digest), bits, is_last)
+    command = Encode(1, ChangesOfJoint(models[0].digest), bits)
     return [
         Arrival(sender, 1, command.form, model.encode(message, command))
         for sender, model, message in zip("abcd", models, messages, strict=True)
     ]
 
 
-def test_zeros_and_bounds_hold_in_the_last_model(planned):
+def test_zeros_and_bounds_hold_in_each_joint_model(planned):
     def prune_and_clamp(x):
         x[100:200] = 0
         x.clamp_(-0.05, 0.05)
 
     peers = build(planned())
     models, messages = messages_of(peers, prune_and_clamp)
-    own, *others = changes_of(models, messages, 8, is_last=True)
+    own, *others = changes_of(models, messages, 8)
     models[0].take_in(models[0].mean(own, others).mean, 1)
     assert not peers.x[0, 100:200].any()
     assert peers.x[0].abs().max() == pytest.approx(0.05)
     assert peers.x[0].abs().max() <= torch.tensor(0.05)
+
+
+def test_a_tensor_that_all_hold_still_follows_neither_momentum_nor_remainder(planned):
+    peers = build(planned(algorithm={"name": "scaffold"}, rounds=20))
+    for _ in range(6):
+        peers.step()
+    assert peers.groups[0].memory["beta"] > 0
+    before = peers.x[0].clone()
+
+    def holding_the_first_tensor(trainer, run):
+        def held_run(steps):
+            run(steps)
+            trainer.x[0, :1200] = before[:1200]
+
+        return held_run
+
+    for group in peers.groups:
+        group.trainer.run = holding_the_first_tensor(group.trainer, group.trainer.run)
+    for _ in range(2):
+        peers.step()
+        assert peers.x[0, :1200].equal(before[:1200])
+    assert not peers.x[0].equal(before)
 
 
 def with_nan(payload):

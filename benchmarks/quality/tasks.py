@@ -1,14 +1,14 @@
 """The tasks: each is the model, the optimizer, the schedule and the loop of an ordinary script.
 
-Nothing here knows of gossipd. The learning rates were chosen by pooled training alone.
+Nothing here knows of gossipd. The learning rates are usual ones, and were not tuned.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from pathlib import Path
 
 import numpy
@@ -17,8 +17,20 @@ from torch import Tensor, nn
 from torch.nn import functional
 from torch.optim import Optimizer
 
-from benchmarks.near_pooled import lora, records
-from benchmarks.near_pooled.records import Records
+from benchmarks.quality import records
+from benchmarks.quality.records import Records
+
+OWNERS = 4
+STEPS = 600
+
+
+def perceptron(*widths: int) -> nn.Module:
+    """Linear layers with ReLU, for ten classes."""
+    hidden = (layer for pair in pairwise(widths) for layer in (nn.Linear(*pair), nn.ReLU()))
+    return nn.Sequential(nn.Flatten(), *hidden, nn.Linear(widths[-1], 10))
+
+
+deep_perceptron = partial(perceptron, 196, 32, 32, 32)
 
 
 def cnn(norm: Callable[[int], nn.Module] = nn.Identity) -> nn.Module:
@@ -53,20 +65,6 @@ def mlp(width: int = 64) -> nn.Module:
         nn.Linear(width, 1),
         nn.Flatten(0),
     )
-
-
-class Recurrent(nn.Module):
-    """A GRU that reads a digit in seven strips of two rows."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.gru = nn.GRU(28, 32, batch_first=True)
-        self.head = nn.Linear(32, 10)
-
-    def forward(self, images: Tensor) -> Tensor:
-        _, last_state = self.gru(images.view(-1, 7, 28))
-        logits: Tensor = self.head(last_state[0])
-        return logits
 
 
 class Transformer(nn.Module):
@@ -111,14 +109,9 @@ def linear(progress: float) -> float:
     return 1 - progress
 
 
-def cosine(progress: float) -> float:
-    """The same along a cosine."""
-    return (1 + math.cos(math.pi * progress)) / 2
-
-
-def warm_up(progress: float) -> float:
-    """Rises for a tenth of the steps, and then falls to 0."""
-    return min(10 * progress, (1 - progress) / 0.9)
+def constant(progress: float) -> float:
+    """Keep the rate."""
+    return 1.0
 
 
 def cross_entropy(logits: Tensor, targets: Tensor) -> Tensor:
@@ -139,24 +132,77 @@ class Task:
     batch: int = 32
     clip: float = 0.0  # the largest norm of a gradient; 0: any
     scores_loss: bool = False
-    is_iid: bool = False
+    owners: int = OWNERS
+    steps: int = STEPS
 
 
+digits = records.pictures
+fashion = partial(records.pictures, is_fashion=True)
+_of_ten = partial(Task, model=deep_perceptron, rate=0.02, optimizer=sgd, batch=16, owners=10)
 TASKS = {
-    "words": Task(records.bags_of_words, bag_of_words, 0.03),
-    "cnn": Task(records.digits, cnn, 0.003),
-    "batch-norm": Task(records.digits, partial(cnn, nn.BatchNorm2d), 0.003),
+    "one-class": _of_ten(partial(fashion, classes=1)),
+    "two-classes": _of_ten(partial(fashion, classes=2)),
+    "dirichlet": _of_ten(partial(fashion, alpha=0.5)),
+    "adam-one-class": _of_ten(partial(digits, classes=1), rate=0.002, optimizer=adam),
+    "short-sgd": Task(digits, deep_perceptron, 0.01, sgd, steps=240),
+    "fast-sgd": Task(digits, deep_perceptron, 0.1, sgd),
+    "fresh-sgd": Task(digits, deep_perceptron, 0.1, sgd),
+    "fast-adam": Task(digits, deep_perceptron, 0.03),
+    "disjoint": Task(
+        partial(digits, classes=1), partial(perceptron, 196, 128), 0.003, schedule=constant
+    ),
+    "cnn": Task(digits, cnn, 0.003, batch=16, steps=420),
+    "batch-norm": Task(digits, partial(cnn, nn.BatchNorm2d), 0.003, batch=16, steps=420),
+    "words": Task(records.bags_of_words, bag_of_words, 0.03, steps=420),
     "transformer": Task(
-        records.source_code, Transformer, 0.01, batch=8, clip=1.0, scores_loss=True
+        records.source_code, Transformer, 0.01, batch=8, clip=1.0, scores_loss=True, steps=420
     ),
-    "gru": Task(records.digits, Recurrent, 0.01, adam, warm_up, clip=1.0),
-    "regression": Task(
-        records.measurements, mlp, 0.01, adam, cosine, functional.mse_loss, scores_loss=True
-    ),
-    "sgd": Task(records.digits, cnn, 0.03, sgd, cosine),
-    "iid": Task(partial(records.digits, alpha=100.0), cnn, 0.003, is_iid=True),
-    "lora": Task(lora.encoded_questions, lora.UpperHalf, 0.003, lora.optimizer, batch=16, clip=1.0),
 }
+# These were written after the algorithm's constants were frozen.
+LATER_TASKS = {
+    "rmsprop": Task(
+        partial(fashion, classes=2),
+        partial(perceptron, 196, 64),
+        0.001,
+        lambda model, rate: torch.optim.RMSprop(model.parameters(), rate),
+        owners=5,
+    ),
+    "nesterov": Task(
+        partial(fashion, alpha=0.3),
+        lambda: nn.Sequential(
+            nn.Flatten(), nn.Linear(196, 48), nn.LayerNorm(48), nn.GELU(), nn.Linear(48, 10)
+        ),
+        0.05,
+        lambda model, rate: torch.optim.SGD(
+            model.parameters(), rate, 0.9, weight_decay=5e-4, nesterov=True
+        ),
+        owners=3,
+    ),
+    "plain-sgd": Task(
+        records.measurements,
+        mlp,
+        0.05,
+        lambda model, rate: torch.optim.SGD(model.parameters(), rate),
+        loss=functional.smooth_l1_loss,
+        scores_loss=True,
+    ),
+}
+TASKS |= LATER_TASKS
+
+
+def owners_of(task: str) -> int:
+    """The number of owners, also for a task of `fragile`."""
+    return TASKS[task].owners if task in TASKS else OWNERS
+
+
+def steps_of(task: str) -> int:
+    """The steps of each owner."""
+    return TASKS[task].steps if task in TASKS else STEPS
+
+
+def scores_error(task: str) -> bool:
+    """Whether a lower score is better. Otherwise the score is an accuracy in per cent."""
+    return task not in TASKS or TASKS[task].scores_loss
 
 
 class Script:
@@ -170,7 +216,6 @@ class Script:
         *,
         steps: int,
         seed: int,
-        rate_factor: float = 1.0,
     ) -> None:
         torch.manual_seed(seed)
         self.model = task.model().train()
@@ -180,7 +225,7 @@ class Script:
         self.rows = data.parts[owner]
         self.samples = len(self.rows)
         self._schedule = torch.optim.lr_scheduler.LambdaLR(
-            self.optimizer, lambda step: rate_factor * task.schedule(step / steps)
+            self.optimizer, lambda step: task.schedule(step / steps)
         )
         self._task = task
         self._data = data

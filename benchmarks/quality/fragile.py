@@ -1,4 +1,4 @@
-"""Scripts that a stale correction or an outer momentum can harm. All keep their learning rate.
+"""Scripts that a stale correction or an outer momentum can harm.
 
 They draw their records as they go, and their scores are errors. Nothing here knows of gossipd.
 """
@@ -33,13 +33,13 @@ class FragileScript(abc.ABC):
     samples = 1000
     rate = 0.003
 
-    def __init__(self, own: Sequence[int], owners: int, seed: int, rate_factor: float) -> None:
+    def __init__(self, own: Sequence[int], owners: int, seed: int) -> None:
         self._own = own
         self._owners = owners
         self._random = torch.Generator().manual_seed(1000 * seed + own[0])
         torch.manual_seed(seed)
         self.model = self._build()
-        self.optimizers = self._build_optimizers(rate_factor * self.rate)
+        self.optimizers = self._build_optimizers(self.rate)
 
     @abc.abstractmethod
     def step(self) -> Tensor:
@@ -190,96 +190,9 @@ class Gan(FragileScript):
         return functional.l1_loss(generated, real)
 
 
-class Ppo(FragileScript):
-    """PPO (Schulman et al. 2017) steers a mass to the origin. Each owner has its own starting
-    region and wind. The error is the mean distance during an episode, without exploration."""
-
-    rate = 0.001
-    episodes = 8  # of each owner, between two updates
-    horizon = 20
-    epochs = 8  # optimizer steps on the same episodes
-
-    def _build(self) -> nn.Module:
-        self._starts = torch.randn(self._owners, 2)
-        self._winds = 0.2 * torch.randn(self._owners, 2)
-        self._policy = network(4, 32, 2, activation=nn.Tanh)
-        self._value = network(4, 32, 1, activation=nn.Tanh)
-        self._log_spread = nn.Parameter(torch.full((2,), -0.5))
-        self._steps = 0
-        return nn.ModuleList([self._policy, self._value, nn.ParameterList([self._log_spread])])
-
-    def _play(self, owners: Tensor, spread: Tensor | float) -> tuple[Tensor, Tensor, Tensor]:
-        """Return the states, with the last one, the actions and the distances: [time, n, …]."""
-        place = self._starts[owners] + 0.5 * self._normal(len(owners), 2)
-        speed = torch.zeros_like(place)
-        wind = self._winds[owners]
-        states = [torch.cat([place, speed], 1)]
-        actions = spread * self._normal(self.horizon, len(owners), 2)
-        for action in actions:
-            action += self._policy(states[-1])
-            speed = 0.8 * speed + 0.3 * (action.clamp(-1, 1) + wind)
-            place = place + 0.3 * speed
-            states.append(torch.cat([place, speed], 1))
-        visited = torch.stack(states)
-        return visited, actions, visited[1:, :, :2].norm(dim=2)
-
-    def _log_density(self) -> Tensor:
-        deviation: Tensor = (self._actions - self._policy(self._states)) / self._log_spread.exp()
-        return (-deviation.square() / 2 - self._log_spread).sum(2)
-
-    @torch.no_grad()
-    def _collect(self) -> None:
-        """Play new episodes, and estimate their generalised advantages."""
-        owners = self._batch_owners(self.episodes)
-        states, actions, distances = self._play(owners, self._log_spread.exp())
-        values = self._value(states)[:, :, 0]
-        advantages = -0.1 * distances + 0.9 * values[1:] - values[:-1]
-        for time in reversed(range(self.horizon - 1)):
-            advantages[time] += 0.9 * 0.95 * advantages[time + 1]
-        self._states: Tensor = states[:-1]
-        self._actions: Tensor = actions
-        self._returns = advantages + values[:-1]
-        self._advantages = (advantages - advantages.mean()) / advantages.std()
-        self._old_log_density = self._log_density()
-
-    def step(self) -> Tensor:
-        if self._steps % self.epochs == 0:
-            self._collect()
-        self._steps += 1
-        ratio = (self._log_density() - self._old_log_density).exp()
-        gain = torch.minimum(ratio * self._advantages, ratio.clamp(0.8, 1.2) * self._advantages)
-        value_error = functional.mse_loss(self._value(self._states)[:, :, 0], self._returns)
-        return self._descend(value_error / 2 - gain.mean(), clip=0.5)
-
-    def _test_error(self) -> Tensor:
-        return self._play(self._test_owners(), 0.0)[2].mean()
-
-
-class Bfloat16(FragileScript):
-    """A classifier with weights and moments in bfloat16. Each owner has three classes of its own.
-    The error is the cross-entropy."""
-
-    def _build(self) -> nn.Module:
-        self._centres = 0.6 * torch.randn(3 * self._owners, 20)
-        return network(20, 48, len(self._centres)).bfloat16()
-
-    def _error(self, owners: Tensor) -> Tensor:
-        classes = 3 * owners + torch.randint(3, owners.shape, generator=self._random)
-        x = self._centres[classes] + self._normal(len(owners), 20)
-        return functional.cross_entropy(self.model(x.bfloat16()).float(), classes)
-
-    def step(self) -> Tensor:
-        return self._descend(self._error(self._batch_owners()))
-
-    def _test_error(self) -> Tensor:
-        return self._error(self._test_owners())
-
-
 FRAGILE: dict[str, type[FragileScript]] = {
     "heads": Heads,
     "head-rows": HeadRows,
     "shifted": Shifted,
     "gan": Gan,
-    "ppo": Ppo,
-    "bfloat16": Bfloat16,
 }

@@ -19,6 +19,7 @@ from torch import Tensor
 
 Rows = NDArray[numpy.int64]
 
+FASHION = Path("/usr/share/datasets/fashion-mnist")
 TRAINING_DIGITS = 20_000
 TEST_DIGITS = 4_000
 BANK_OWNERS = 4
@@ -82,24 +83,40 @@ def by_dirichlet(labels: Tensor, owners: int, *, alpha: float, seed: int) -> lis
     raise ValueError(f"{len(labels)} records are too few for {owners} owners; choose fewer owners")
 
 
-def digits(data: Path, owners: int, seed: int, *, alpha: float = 0.1) -> Records:
-    """MNIST at half its resolution, float32 [n, 1, 14, 14]."""
-    x, y = _read_mnist(data, "train", TRAINING_DIGITS)
-    test_x, test_y = _read_mnist(data, "t10k", TEST_DIGITS)
-    return Records(x, y, test_x, test_y, by_dirichlet(y, owners, alpha=alpha, seed=seed))
+def pictures(
+    data: Path,
+    owners: int,
+    seed: int,
+    *,
+    alpha: float = 0.1,
+    classes: int = 0,
+    is_fashion: bool = False,
+    side: int = 14,
+) -> Records:
+    """MNIST or Fashion-MNIST, float32 [n, 1, side, side]. With `classes`, each class is at so many
+    owners, and else each owner has Dirichlet shares."""
+    folder = FASHION if is_fashion else data / "MNIST" / "raw"
+    x, y = _read_pictures(folder, "train", TRAINING_DIGITS, side)
+    test_x, test_y = _read_pictures(folder, "t10k", TEST_DIGITS, side)
+    if not classes:
+        return Records(x, y, test_x, test_y, by_dirichlet(y, owners, alpha=alpha, seed=seed))
+    owner_of = (y.numpy() + numpy.random.default_rng(seed).integers(classes, size=len(y))) % owners
+    return Records(
+        x, y, test_x, test_y, [numpy.flatnonzero(owner_of == owner) for owner in range(owners)]
+    )
 
 
 @functools.cache
-def _read_mnist(data: Path, part: str, count: int) -> tuple[Tensor, Tensor]:
-    def read(name: str, header_bytes: int) -> Tensor:
-        file = data / "MNIST" / "raw" / f"{part}-{name}-ubyte"
-        packed = file.with_suffix(".gz")
-        content = gzip.decompress(packed.read_bytes()) if packed.exists() else file.read_bytes()
+def _read_pictures(folder: Path, part: str, count: int, side: int) -> tuple[Tensor, Tensor]:
+    def read(name: str, header_bytes: int, record_bytes: int) -> Tensor:
+        file = folder / f"{part}-{name}-ubyte"
+        with file.open("rb") if file.exists() else gzip.open(file.with_suffix(".gz")) as stream:
+            content = stream.read(header_bytes + count * record_bytes)
         return torch.frombuffer(bytearray(content[header_bytes:]), dtype=torch.uint8)
 
-    pixels = read("images-idx3", 16).view(-1, 1, 28, 28)[:count] / 255
-    images = (torch.nn.functional.avg_pool2d(pixels, 2) - 0.13) / 0.31
-    return images, read("labels-idx1", 8)[:count].long()
+    pixels = read("images-idx3", 16, 784).view(-1, 1, 28, 28) / 255
+    images = (torch.nn.functional.avg_pool2d(pixels, 28 // side) - 0.13) / 0.31
+    return images, read("labels-idx1", 8, 1).long()
 
 
 def question_files(data: Path) -> list[Path]:

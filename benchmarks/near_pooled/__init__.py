@@ -1,1 +1,0 @@
-"""How near ordinary training scripts get to the model of the pooled records."""

@@ -1,0 +1,53 @@
+"""The verdicts of `benchmarks.quality`, and its file of results."""
+
+from pathlib import Path
+
+import pytest
+
+from benchmarks.quality.__main__ import main
+from benchmarks.quality.report import print_report
+from benchmarks.quality.runs import Run, record
+from benchmarks.quality.worker import simulate
+
+
+def results_of(task, **scores):
+    return {
+        Run(task, "constant", "whole", method, seed, 60): score
+        for method, of_seeds in scores.items()
+        for seed, score in enumerate(of_seeds, 1)
+    }
+
+
+@pytest.mark.parametrize(
+    ("task", "fedavg", "default", "holds"),
+    [
+        ("cnn", [90, 90], [88, 89], True),
+        ("cnn", [90, 90], [87, 88], False),
+        ("cnn", [88, 92], [87, 88], True),
+        ("cnn", [90, 90], [99, None], False),
+        ("gan", [1.0, 1.0], [1.0, 1.08], True),
+        ("gan", [1.0, 1.0], [1.1, 1.08], False),
+        ("gan", [1.0, 1.0], [0.1, None], False),
+    ],
+)
+def test_the_default_may_be_behind_by_the_bound_or_the_spread(task, fedavg, default, holds):
+    assert print_report(results_of(task, fedavg=fedavg, default=default)) == holds
+
+
+def test_finished_runs_are_not_repeated(tmp_path, capsys):
+    file = tmp_path / "results.jsonl"
+    for run, score in results_of("cnn", fedavg=[80], default=[90]).items():
+        record(file, run, score)
+    words = "--tasks cnn --rates constant --exchanges whole --seeds 1 --steps 60"
+    words += " --methods fedavg default"
+    assert main([*words.split(), "--data", str(tmp_path), "--results", str(file)]) == 0
+    assert "| 80 | 90 |" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("task", ["heads", "shifted"])
+def test_the_default_does_not_harm_a_fragile_script(task):
+    plain, corrected = (
+        simulate(Run(task, "constant", "planned", method, 7, 450), Path())
+        for method in ("fedavg", "default")
+    )
+    assert corrected < 1.25 * plain
