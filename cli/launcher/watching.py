@@ -142,8 +142,8 @@ class Watcher:
         elif kind == "train.state" and data["state"] in RUN_BOUNDARIES:
             self._partners = Partners()
             self._advised.clear()
-        elif kind == "train.round" and data.get("merged") is None:
-            # A round of training has ended; the rounds of the merge are ignored.
+        elif kind == "train.round" and data.get("merged") is None and "exchange_round" not in data:
+            # A round with an exchange has ended; the rounds of the merge are ignored.
             self._round_began_at = time.monotonic()
             # A lower number means a new run. The same number does not: a peer that has lost its
             # partners repeats its round.

@@ -42,11 +42,11 @@ class RoundLog:
         self._pause = trio.CancelScope()
         self._is_losing = False
 
-    def add(self, run: str, number: int, data: dict[str, Any]) -> None:
-        """Queue the metrics of round `number` of a training run."""
+    def add(self, run: str, number: int, data: dict[str, Any], *, ago_s: float = 0.0) -> None:
+        """Queue the metrics of round `number` of a training run, which has ended `ago_s` ago."""
         is_full = len(self._waiting) >= PENDING_ROUNDS
         if not is_full:
-            self._waiting.append(Round(time.time(), run, number, data))
+            self._waiting.append(Round(time.time() - ago_s, run, number, data))
             self._added.unpark()
         elif not self._is_losing:
             reason = "metrics are lost from this round on: the disk is too slow or full"

@@ -200,6 +200,7 @@ class FitCorrection:
         """Keep the mean gradient of a fit, or report why it cannot be used. `returned` has the
         arrays that the fit has returned.
         """
+        self.optimizer_kind = ""
         reason = self._obstacle or self._keep_mean(returned)
         if self._is_early_fit:
             self.why_uncorrected = reason

@@ -119,6 +119,7 @@ class GradientCorrection:
         self.step_factor = 1.0  # multiplies the steps that are corrected
         self.optimizer_kind = ""  # in the last turn (`gossipd.script.step_scale`)
         self._optimizers = optimizers
+        self._has_sparse_gradients = False
         self._rates = ScaledRates()
         self._parameters = parameters
         self._ranks = ranks
@@ -169,7 +170,8 @@ class GradientCorrection:
                 slot.steps -= count
         # True if any parameter in any process has had a step.
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
-        self.optimizer_kind = kind_of(self._optimizers) if has_steps else ""
+        if self._slots:  # a turn that the guard has interrupted says nothing about the optimizer
+            self.optimizer_kind = self._kind() if has_steps else ""
         if has_steps:
             self._zero_stale_sums()
             self._divide_into(out)
@@ -199,6 +201,15 @@ class GradientCorrection:
         while self._lookaheads:
             self._lookaheads.pop().take_back()
 
+    def _kind(self) -> str:
+        """Return the kind of the optimizers, which depends on what they train."""
+        groups = [group for optimizer in self._optimizers.all for group in optimizer.param_groups]
+        trained = {
+            id(weight) for group in groups for weight in group["params"] if weight.requires_grad
+        }
+        corrects_all = trained <= self._slots.keys() and not self._has_sparse_gradients
+        return kind_of(self._optimizers, corrects_all=corrects_all)
+
     # A step.
 
     def _correct(self, optimizer: Any) -> None:
@@ -225,6 +236,7 @@ class GradientCorrection:
         by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
+            self._has_sparse_gradients |= gradient is not None and gradient.is_sparse
             if gradient is None or gradient.layout != torch.strided:
                 continue
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad

@@ -12,11 +12,15 @@ from gossipd.script.by_clock import is_proportional
 from gossipd.script.optimizers import Optimizers
 
 
-def kind_of(optimizers: Optimizers) -> str:
-    """Return "sgd" or "adaptive"; '' unless all steps are known to be proportional to a rate."""
+def kind_of(optimizers: Optimizers, *, corrects_all: bool) -> str:
+    """Return "sgd" or "adaptive"; '' unless all steps are known to be proportional to a rate.
+
+    "sgd" relies on the outer momentum, so it needs a correction for all weights (`corrects_all`).
+    """
     if not all(map(is_proportional, optimizers.with_wrappers)):
         return ""
-    return "sgd" if all(type(inner).__name__ == "SGD" for inner in optimizers.all) else "adaptive"
+    is_sgd = all(type(inner).__name__ == "SGD" for inner in optimizers.all)
+    return "sgd" if is_sgd and corrects_all else "adaptive"
 
 
 class ScaledRates:

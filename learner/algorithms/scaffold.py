@@ -164,7 +164,8 @@ class Scaffold(Algorithm):
         # The tensors will be changed in place, and may be views of a checkpoint's file.
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
         # Up to 0.6.0, each weight had a gain and a beta. The next exchange finds today's factors.
-        if self.memory.pop("gain", None) is not None:
+        if "beta" in self.memory and self.memory["beta"].shape[1] > 1:
+            self.memory.pop("gain", None)
             self.memory["beta"] = torch.zeros_like(self.memory["beta"][:, :1])
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:

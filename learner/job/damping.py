@@ -19,7 +19,8 @@ from statistics import fmean
 from learner.job.forms import MixingRow
 
 SGD = "sgd"
-KINDS = ("", SGD, "adaptive")  # of optimizers, as `gossipd.script.step_scale` reports them
+ADAPTIVE = "adaptive"  # also SGD with weights that the outer momentum does not reach
+KINDS = ("", SGD, ADAPTIVE)  # of optimizers, as `gossipd.script.step_scale` reports them
 MIN_DAMPING = 0.1
 # The constants below were chosen on tasks like the first ones of `benchmarks.quality`.
 DAMPING_SPEED = 0.3
@@ -71,9 +72,14 @@ def agreed(row: MixingRow, own: Scaling, others: Mapping[str, Scaling]) -> Scali
     kind = scalings[0].kind
     are_alike = kind in KINDS[1:] and all(scaling.kind == kind for scaling in scalings)
     distance = min(REACH, 1 + min(scaling.distance for scaling in scalings)) if are_alike else 0
-    known = [scaling for scaling in scalings if scaling.damping] or [Scaling(kind, 1.0, 1.0)]
+    if distance < REACH or len(scalings) == 1:
+        kind = ""
+    # The factors begin at 1 when steps are first scaled. So a joiner that has trained alone has
+    # none, and does not raise its partners'.
+    first = Scaling(kind, 1.0, 1.0) if kind else Scaling()
+    known = [scaling for scaling in scalings if scaling.damping] or [first]
     return Scaling(
-        kind if distance == REACH and len(scalings) > 1 else "",
+        kind,
         fmean(scaling.damping for scaling in known),
         fmean(scaling.rate_share for scaling in known),
         distance,

@@ -122,7 +122,7 @@ class ScriptTrainer:
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
         self.scaling = damping.Scaling()  # of the next turn's steps; `scaffold` sets it
-        self.optimizer_kind = ""  # of the last turn with a gradient; '' if it cannot be scaled
+        self.optimizer_kind = ""  # of the last turn with steps; '' if it cannot be scaled
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the caller sets it before `begin`
@@ -502,8 +502,10 @@ class ScriptTrainer:
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
-        if self._has_gradient and self.clock is None:  # a clock scales the rate in its own way
+        if self.clock is None:  # a clock scales the rate in its own way
             self.optimizer_kind = str(written.get("optimizer", ""))[:16]
+        if self.optimizer_kind == damping.SGD and self._job.model.personal:
+            self.optimizer_kind = damping.ADAPTIVE
         if start is not None:
             # `parameters` is a view of `x`, so it has the new values now. This computes start +
             # stretch · (new − start).

@@ -10,6 +10,7 @@ import torch
 from torch import nn
 
 import gossipd
+from gossipd.script import preemption
 from learner.job.plans import Turn
 from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LIMIT_S, LearnerThread
@@ -123,3 +124,25 @@ def test_processes_that_exit_during_an_exchange_have_ended(learner, folder, trai
     assert processes.ended() == 0
     done, _ = planned_round(learner, 2)
     assert (done.steps, done.ended) == (0, True)
+
+
+def test_a_schedulers_signal_ends_a_long_turn_with_its_round(
+    learner, training, folder, monkeypatch
+):
+    monkeypatch.setenv(preemption.MARKER, str(folder / "preempted"))
+
+    def train():
+        model = nn.Linear(1, 1)
+        peer = gossipd.attach(model)
+        steps = 0
+        while not peer.finished:
+            steps += 1
+            if steps == 6:
+                (folder / "preempted").touch()
+            peer.step()
+        return steps, peer.reason
+
+    script = training(train)
+    learner.configure(local_steps=4, rounds=100, algorithm="dpsgd", guard=False)
+    learner.ask(RunLocal(50, turn=Turn(span=50)))
+    assert script.ended() == (8, preemption.REASON)

@@ -204,8 +204,10 @@ class Pace:
             remedy = "a longer training.round_s: one step or validation of this script takes longer"
         elif job.training.round_s:  # a single step takes longer than a round
             remedy = "a longer training.round_s, or a smaller training.batch_size"
+        elif allows_clock(job) and may_have_plan(job):  # a plan would lengthen short rounds again
+            remedy = "training.round_s, or a smaller model"
         elif allows_clock(job):
-            remedy = f"fewer {self._local_steps}, a smaller model, or training.round_s"
+            remedy = "fewer training.local_steps, a smaller model, or training.round_s"
         elif job.privacy.secure_aggregation:  # secure aggregation does not allow the async mode
             remedy = "fewer training.local_steps, or a smaller model"
         else:

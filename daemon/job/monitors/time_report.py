@@ -23,7 +23,7 @@ from daemon.job.state.waiting import MIN_RATE
 from gossipd.api.training import TimeUse
 from gossipd.quantities import data_size, factor_in_words, plan_in_words
 from learner.job.combinations import allows_clock
-from learner.job.planning import MIN_MESSAGE_BYTES
+from learner.job.planning import GOOD_SHARE, MIN_MESSAGE_BYTES
 from learner.job.plans import why_no_plan
 from learner.job.sections.plan import DAMPING_SINCE
 from learner.job.settings import Job
@@ -72,7 +72,7 @@ class TimeReport:
             "bytes_received": time_use.whole.bytes_received,
             "plan": time_use.usual_plan if is_over else time_use.plan,
             "step_factor": time_use.step_factor,
-            "upgrade": self._upgrade() if self._has_plan else "",
+            "upgrade": self._upgrade() if self._would_compress() else "",
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",
@@ -161,10 +161,17 @@ class TimeReport:
                 " (check overlay.upload_limit), or fewer trained weights (LoRA), or a larger batch"
             )
         elif self._has_plan or local.progress.model.size_bytes < MIN_MESSAGE_BYTES:
+            # Such messages are quick or tiny, so compression would not help.
             remedy = self._submit_with(self._longer_rounds())
         else:
             remedy = self._submit_with("plan.auto = true")
         return f"{remedy}; {SEE_MANUAL}"
+
+    def _would_compress(self) -> bool:
+        """Whether the plan would compress if all partners could."""
+        is_large = self._local.progress.model.size_bytes >= MIN_MESSAGE_BYTES
+        waits = (self._use.whole.share or 1.0) < GOOD_SHARE
+        return self._job.plan.bits > 0 or (self._has_plan and is_large and waits)
 
     def _upgrade(self) -> str:
         """Name the partners beside which whole models are sent; '' if there are none."""

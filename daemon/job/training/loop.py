@@ -503,10 +503,11 @@ class Loop:
             last = local.progress.results.last or {}
             held_out = local.progress.data.held_out or last.get("groups", 0)
             local.sharing.share(held_out, self._records_of_round(result))
-        for of_round in of_rounds:
+        for index, of_round in enumerate(of_rounds):
             row = of_round.to_json()
             local.events.add("train.round", {"round": of_round.round, **row})
-            local.rounds.add(self._run, of_round.round, row)
+            ago_s = sum(later.round_s or 0.0 for later in of_rounds[index + 1 :])
+            local.rounds.add(self._run, of_round.round, row, ago_s=ago_s)
 
     def _records_of_round(self, result: RoundResult) -> int:
         """How many different records a round trains on; 0 if a script does not say."""

@@ -49,3 +49,15 @@ def test_an_unknown_optimizer_keeps_its_steps():
     weights, _, kind = train(FindsItsRate, 0.1, 0.3)
     assert weights.equal(train(FindsItsRate, 0.1, 1.0)[0])
     assert not kind
+
+
+@pytest.mark.parametrize("is_sparse", [False, True])
+def test_sgd_is_treated_like_adam_if_the_outer_momentum_misses_a_weight(is_sparse):
+    model = torch.nn.Embedding(3, 2, sparse=is_sparse)
+    not_exchanged = [] if is_sparse else list(linear().parameters())
+    optimizer = torch.optim.SGD([model.weight, *not_exchanged], 0.1)
+    turn = Corrected(model, optimizer)
+    model(torch.tensor([1])).sum().backward()
+    optimizer.step()
+    turn.mean()
+    assert turn.hook.optimizer_kind == "adaptive"

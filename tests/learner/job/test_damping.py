@@ -37,7 +37,8 @@ def test_the_factor_follows_the_swing(kind, cosines, factor):
 
 
 def test_partners_take_their_mean_and_a_joiner_takes_theirs():
-    scalings = Scaling("adaptive"), replace(ADAM, damping=0.5), ADAM
+    after_a_round_alone = replace(mean_of(Scaling("adaptive")), kind="adaptive")
+    scalings = after_a_round_alone, replace(ADAM, damping=0.5), ADAM
     assert mean_of(*scalings) == mean_of(*reversed(scalings)) == replace(ADAM, damping=0.75)
 
 
