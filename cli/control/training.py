@@ -186,7 +186,7 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
         ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
         ("plan", plan_in_words(time["plan"]) if time["plan"] else None),
         ("steps", factor_in_words(factor) if factor < 1 else None),
-        ("whole models", time.get("upgrade") or None),
+        ("whole models", time.get("whole_models") or None),
         ("limited by", f"{time['limit']}; {time['advice']}" if time["limit"] else None),
         ("left out", time["too_slow"] or None),
     ]

@@ -71,7 +71,7 @@ class TimeUse(TypedDict):
     bytes_received: Annotated[int, "the same from others"]
     plan: Annotated[ExchangePlan | None, "the newest; null if exchanges are as without a plan"]
     step_factor: Annotated[float, "by which `scaffold` has shortened the last steps; 1 if not"]
-    upgrade: Annotated[str, "whose upgrade would let the plan compress, or ''"]
+    whole_models: Annotated[str, "whose upgrade would let the plan compress, or ''"]
     limit: Annotated[str, "the line, owner or work that keeps the share below a half, or ''"]
     advice: Annotated[str, "what helps against that limit, or ''"]
     too_slow: Annotated[str, "whose connection is too slow to be mixed, and what helps; or ''"]

@@ -328,6 +328,7 @@ class ScriptTrainer:
 
     def _give_turn(self, steps: int) -> None:
         """Send `turn`, wait for `done`, and accept or discard the script's steps."""
+        self._server.steps = 0
         self._send_turn(steps)
         began = time.monotonic()
         self._is_working = True

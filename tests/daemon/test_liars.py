@@ -165,8 +165,8 @@ async def test_a_duplicate_announcement_is_counted_and_mixed_once(peers, small_j
             assert all(row["missing"] == 0 for row in rows_of(peer))
             for command in peer.learner.commands:
                 if isinstance(command, Mix):
-                    assert sorted(command.senders) == sorted(set(command.senders))
-                    assert len(command.senders) == 3
+                    assert len({other.sender for other in command.others}) == 3
+                    assert len(command.others) == 3
 
 
 async def test_among_honest_peers_of_different_speeds_nothing_is_refused(peers, small_job):
@@ -305,7 +305,7 @@ async def test_without_waiting_a_rule_protects_as_well(peers, small_job):
 def senders_since(peer, number):
     """The peers whose messages were mixed after round `number`."""
     mixes = [c for c in peer.learner.commands if isinstance(c, Mix) and c.round > number]
-    return mixes, {sender for mix in mixes for sender in mix.senders}
+    return mixes, {other.sender for mix in mixes for other in mix.others}
 
 
 @pytest.mark.parametrize("mode", ["sync", "async"])

@@ -108,7 +108,7 @@ async def test_async_training_does_not_wait(peers, small_job):
         await slow.until_state("finished")
         assert quick.id in slow.overlay.links
         mixes = [c for c in slow.learner.commands if isinstance(c, Mix)]
-        assert any(mix.weights for mix in mixes)
+        assert any(mix.others for mix in mixes)
 
 
 STATIC = ("{a} {b} 0.5", "{b} {c} 0.25", "{c} -> {d} 0.75", "{d} -> {a} 0.5")

@@ -12,6 +12,7 @@ from gossipd import private
 from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.job.algorithms import ALGORITHMS
+from learner.job.forms import MixingRow
 from learner.job.reading import job_from_table
 from learner.job.settings import Algorithm, Model, Optimizer
 from learner.learner import Learner
@@ -47,8 +48,10 @@ def rounds(learner, values, numbers):
     for number in numbers:
         reply, payload = learner.answer(messages.RunLocal(number), bytearray())
         assert isinstance(reply, messages.LocalDone), reply
-        inbox = theirs if payload else 2 * theirs  # async: exchanged for an equal message
-        mixed, after = learner.answer(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(inbox))
+        earlier = {} if payload else {"b": theirs}  # async: exchanged for an equal message
+        row = MixingRow(0.5, {"b": 0.5}, earlier=earlier)
+        mix, inbox = messages.Mix.of_row(number, row, {"b": theirs}, me="a")
+        mixed, after = learner.answer(mix, bytearray().join(inbox))
         sent.append(bytes(payload or after))
         assert isinstance(mixed, messages.Mixed), mixed
     sent.append(learner.answer(messages.Snapshot(), bytearray())[1])

@@ -740,7 +740,7 @@ def test_with_too_few_neighbours_a_robust_rule_keeps_the_own_model(ready, small_
         sent = local(learner, 2)
         nan = torch.full((3, 650), float("nan"))
         reply = mix(learner, 2, 0.4, [0.2] * 3, nan)
-        assert (reply.weights, reply.rejected) == ((0, 0, 0), (0, 1, 2))
+        assert (reply.weights, reply.rejected) == (dict.fromkeys("012", 0), ("0", "1", "2"))
         assert torch.equal(model_of(learner), sent)
 
 

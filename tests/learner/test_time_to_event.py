@@ -192,7 +192,7 @@ def test_a_neighbour_is_judged_by_the_events(sign, events, verdict):
         peers[0][0].trainer.put(torch.zeros(1, 2))
         for algorithm, exchange, _ in peers:
             algorithm.trainer.begin(number)
-            sent.append(exchange.send(algorithm.message(number), number, ()))
+            sent.append(exchange.hand_over(algorithm.message(number), messages.RunLocal(number), 1))
         for (_, exchange, influence), theirs in zip(peers, sent[::-1], strict=True):
             mix = messages.Mix.of_whole(number, 0.5, (0.5,), senders=("other",), judged="other")
             outcome = exchange.apply(mix, memoryview(theirs))

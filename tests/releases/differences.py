@@ -36,6 +36,10 @@ HARMFUL_SCAFFOLD = (
     "The correction had no cap, and could end far behind plain averaging. It has one now, and backs"
     " off by other rules, as does the momentum."
 )
+SWINGING_SCAFFOLD = (
+    "With a gain and a beta for each weight, the joint model could swing, and end behind FedAvg."
+    " Each tensor has one gain now, and the model one beta."
+)
 
 CORRECTED: tuple[Corrected, ...] = (
     Corrected("jobs", "*, async", BEFORE_EDGES, ASYNC),
@@ -102,4 +106,6 @@ CORRECTED: tuple[Corrected, ...] = (
     ),
     Corrected("jobs", "scaffold, *", ("e15a8e4d",), HARMFUL_SCAFFOLD),
     Corrected("own code", "cautious scaffold, *", ("e15a8e4d",), HARMFUL_SCAFFOLD),
+    Corrected("jobs", "scaffold, *", ("623938d7",), SWINGING_SCAFFOLD),
+    Corrected("own code", "cautious scaffold, *", ("623938d7",), SWINGING_SCAFFOLD),
 )

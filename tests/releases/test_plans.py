@@ -84,7 +84,7 @@ def test_a_run_on_slow_lines_is_upgraded_peer_by_peer(network, commit, order, mo
         before = history_of(peers[name])
         assert is_compressed(before[-1]) == (name == first)
         if name == second:
-            assert second in peers[first].call("train.status")["time"]["upgrade"]
+            assert second in peers[first].call("train.status")["time"]["whole_models"]
         stop(peers[name].process)
         stop(scripts[name])
         peers[name] = network.daemon(name, TODAY)

@@ -23,8 +23,9 @@ WITH_GUIDE = [release.commit for release in RELEASES if release.protocol >= 22]
 ROUNDS = 30
 STOPS_IN = 6
 # The owners' losses are w²/2 and 4(w − 1)²/2. Their sum is lowest at 0.8; plain averaging after
-# five steps at the rate 0.1 ends at 0.69.
-POOLED = pytest.approx(0.8, abs=0.04)
+# five steps at the rate 0.1 ends at 0.69, and the largest gain at 0.76.
+POOLED = pytest.approx(0.8, abs=0.045)
+NEAR_POOLED = pytest.approx(0.8, abs=0.08)  # if the owners' releases have different gains
 JOB = f"""
 model.name = "script"
 training = {{ rounds = {ROUNDS}, local_steps = 5, min_peers = 2 }}
@@ -109,7 +110,7 @@ def test_a_release_follows_the_experiment_of_todays_founder(network, commit):
     bob = network.daemon("bob", commit, "--join", ann.ticket)
     for script in [network.script(ann, commit, "ann"), network.script(bob, TODAY)]:
         runs, _ = outcome_of(script)
-        assert [run["end"] for run in runs.values()] == [POOLED, POOLED]
+        assert [run["end"] for run in runs.values()] == [NEAR_POOLED, NEAR_POOLED]
     assert algorithm_at(bob) == ("scaffold", "samples")
 
 

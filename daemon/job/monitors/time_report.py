@@ -72,7 +72,7 @@ class TimeReport:
             "bytes_received": time_use.whole.bytes_received,
             "plan": time_use.usual_plan if is_over else time_use.plan,
             "step_factor": time_use.step_factor,
-            "upgrade": self._upgrade() if self._would_compress() else "",
+            "whole_models": self._upgrade() if self._would_compress() else "",
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",

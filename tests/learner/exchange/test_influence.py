@@ -8,7 +8,7 @@ from learner.data.dataset import Dataset
 from learner.exchange.influence import Influence
 from learner.exchange.peer import GossipExchange
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Optimizer, Training
-from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Mix
+from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Mix, RunLocal
 from learner.training import assembly
 
 CLASSES = 4
@@ -59,7 +59,7 @@ def judged(labels, *, gossip=PLAIN, algorithm="dpsgd", rounds=10, samples=500):
         sent = []
         for trainer, algorithm, exchange, _ in (one, other):
             trainer.begin(number)
-            sent.append(exchange.send(algorithm.message(number), number, ()))
+            sent.append(exchange.hand_over(algorithm.message(number), RunLocal(number), 1))
         for (_, _, exchange, influence), theirs in zip((one, other), reversed(sent), strict=True):
             mix = Mix.of_whole(number, 0.5, (0.5,), senders=("other",), judged="other")
             outcome = exchange.apply(mix, memoryview(theirs))
