@@ -160,7 +160,6 @@ def check_mean(network):
     assert np.mean(weights) == pytest.approx(mean_number * steps, rel=0.02)
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("upload_s", "min_share"),
     [
