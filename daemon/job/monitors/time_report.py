@@ -63,6 +63,7 @@ class TimeReport:
         round.
         """
         time_use = self._use
+        upgrade = self._upgrade()
         limit, remedy = self._limit_and_remedy(time_use.limit(is_over=is_over))
         slow_peers = {*time_use.slow_peers, *told_slow} - {self._local.overlay.my_id}
         return {
@@ -72,7 +73,7 @@ class TimeReport:
             "bytes_received": time_use.whole.bytes_received,
             "plan": time_use.usual_plan if is_over else time_use.plan,
             "step_factor": time_use.step_factor,
-            "whole_models": self._upgrade() if self._would_compress() else "",
+            "whole_models": upgrade if upgrade and self._would_compress() else "",
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",
