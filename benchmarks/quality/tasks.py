@@ -157,9 +157,6 @@ TASKS = {
     "transformer": Task(
         records.source_code, Transformer, 0.01, batch=8, clip=1.0, scores_loss=True, steps=420
     ),
-}
-# These were written after the algorithm's constants were frozen.
-LATER_TASKS = {
     "rmsprop": Task(
         partial(fashion, classes=2),
         partial(perceptron, 196, 64),
@@ -185,6 +182,32 @@ LATER_TASKS = {
         lambda model, rate: torch.optim.SGD(model.parameters(), rate),
         loss=functional.smooth_l1_loss,
         scores_loss=True,
+    ),
+}
+# These were written after the algorithm's constants were frozen.
+LATER_TASKS = {
+    "heavy-momentum": Task(
+        partial(fashion, alpha=0.2),
+        lambda: nn.Sequential(nn.Flatten(), nn.Linear(196, 64), nn.Tanh(), nn.Linear(64, 10)),
+        0.01,
+        lambda model, rate: torch.optim.SGD(model.parameters(), rate, 0.95),
+    ),
+    "dropout": Task(
+        partial(digits, alpha=0.3),
+        lambda: nn.Sequential(
+            nn.Flatten(), nn.Linear(196, 96), nn.ReLU(), nn.Dropout(0.3), nn.Linear(96, 10)
+        ),
+        0.03,
+        sgd,
+        owners=3,
+        clip=2.0,
+    ),
+    "adagrad": Task(
+        partial(fashion, classes=1),
+        partial(perceptron, 196, 32),
+        0.03,
+        lambda model, rate: torch.optim.Adagrad(model.parameters(), rate),
+        owners=2,
     ),
 }
 TASKS |= LATER_TASKS

@@ -86,16 +86,19 @@ def costs(folder: Path, owners: int, steps: int) -> bool:
     return holds
 
 
-def niid(folder: Path, steps: int) -> None:
+def niid(folder: Path, steps: int, splits: list[int]) -> None:
     """Print the default's last accuracy for each split."""
     rows = []
-    for classes, published in PUBLISHED_FEDAVG.items():
+    for classes in splits:
         script = Script(str(LENET), (str(folder),), {"steps": steps, "classes": classes})
         outcome = run_script(script, job_for(10), at_once=usable_cores(), evaluations=1)
         assert outcome.first_weights is not None
         fedavg_bytes = PUBLISHED_ROUNDS * outcome.first_weights.nbytes
         split = f"{classes} of 10 classes" if classes else "Dirichlet 0.5"
-        accuracies = (outcome.error or percent(outcome.accuracy), percent(published))
+        accuracies = (
+            outcome.error or percent(outcome.accuracy),
+            percent(PUBLISHED_FEDAVG[classes]),
+        )
         rows.append((split, *accuracies, size(outcome.bytes_sent), size(fedavg_bytes)))
     print(table(("SPLIT", "GOSSIPD", "FEDAVG", "SENT", "FEDAVG SENT"), rows))
 
@@ -112,10 +115,13 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--fashion", type=Path, default=Path("/usr/share/datasets/fashion-mnist"))
     parser.add_argument("--owners", type=int, default=32, help="of costs")
     parser.add_argument("--steps", type=int, help="default: 300 for costs, and 4,700 for niid")
+    parser.add_argument(
+        "--classes", nargs="+", type=int, choices=PUBLISHED_FEDAVG, help="of niid; 0: Dirichlet"
+    )
     given = parser.parse_args(argv)
     print(machine(), file=sys.stderr)
     if given.part == "niid":
-        niid(given.fashion.resolve(), given.steps or 4700)
+        niid(given.fashion.resolve(), given.steps or 4700, given.classes or list(PUBLISHED_FEDAVG))
         return 0
     mnist = given.data.resolve() / "MNIST" / "raw"
     return 0 if costs(mnist, given.owners, given.steps or 300) else 1

@@ -2,10 +2,15 @@
 
 The learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
 checkpoints see its own rate. That scales the whole step, with its weight decay.
+
+SGD moves at the speed rate / (1 − momentum), and both terms get the square root of the factor. With
+all its momentum, it would gain speed too slowly in a short turn, and overshoot in steep directions,
+which the outer momentum amplifies.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 from gossipd.script.by_clock import is_proportional
@@ -19,15 +24,20 @@ def kind_of(optimizers: Optimizers, *, corrects_all: bool) -> str:
     """
     if not all(map(is_proportional, optimizers.with_wrappers)):
         return ""
-    is_sgd = all(type(inner).__name__ == "SGD" for inner in optimizers.all)
+    is_sgd = all(map(_is_sgd, optimizers.all))
     return "sgd" if is_sgd and corrects_all else "adaptive"
+
+
+def _is_sgd(optimizer: Any) -> bool:
+    return type(optimizer).__name__ == "SGD"
 
 
 class ScaledRates:
     """The learning rates that are scaled for the running step."""
 
     def __init__(self) -> None:
-        self._numbers: list[tuple[dict[str, Any], float, float]] = []  # group, own and scaled rate
+        # Each entry has a group, a key, and its own and scaled value.
+        self._numbers: list[tuple[dict[str, Any], str, float, float]] = []
         self._tensors: dict[Any, Any] = {}  # a copy of each rate that is a tensor
 
     def scale(self, optimizer: Any, factor: float) -> None:
@@ -38,19 +48,33 @@ class ScaledRates:
         for group in optimizer.param_groups:
             rate = group["lr"]
             if not hasattr(rate, "mul_"):
-                group["lr"] = rate * factor
-                self._numbers.append((group, rate, group["lr"]))
+                slowdown = self._lower_momentum(group, factor) if _is_sgd(optimizer) else 1.0
+                self._set(group, "lr", rate * factor / slowdown)
             elif rate not in self._tensors:  # groups may share one tensor
-                # In place, because a compiled step may depend on the tensor's address.
+                # In place, because a compiled step may depend on the tensor's address. A new
+                # momentum would compile it again.
                 self._tensors[rate] = rate.detach().clone()
                 rate.detach().mul_(factor)
+
+    def _lower_momentum(self, group: dict[str, Any], factor: float) -> float:
+        """Return by how much the lower momentum has multiplied SGD's speed."""
+        momentum = float(group.get("momentum", 0))
+        lowered = 1 - (1 - momentum) / math.sqrt(factor)
+        if not 0 < lowered < momentum:
+            return 1.0
+        self._set(group, "momentum", lowered)
+        return math.sqrt(factor)
+
+    def _set(self, group: dict[str, Any], key: str, value: float) -> None:
+        self._numbers.append((group, key, group[key], value))
+        group[key] = value
 
     def restore(self) -> None:
         """Put the script's own rates back."""
         while self._numbers:
-            group, own, scaled = self._numbers.pop()
-            if group["lr"] == scaled:  # otherwise the script has set a new one
-                group["lr"] = own
+            group, key, own, scaled = self._numbers.pop()
+            if group[key] == scaled:  # otherwise the script has set a new one
+                group[key] = own
         while self._tensors:
             rate, copy = self._tensors.popitem()
             rate.detach().copy_(copy)

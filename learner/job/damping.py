@@ -24,10 +24,11 @@ KINDS = ("", SGD, ADAPTIVE)  # of optimizers, as `gossipd.script.step_scale` rep
 MIN_DAMPING = 0.1
 # The constants below were chosen on tasks like the first ones of `benchmarks.quality`.
 DAMPING_SPEED = 0.3
-# The cosine of successive mean gradients is a little negative in healthy runs too.
-TOLERANCE = 0.3
+# The cosine of successive mean gradients is a little negative in healthy runs too. SGD's mean
+# gradient is a turn's move, and successive moves of a model that only jitters have the cosine −0.5.
+TOLERANCE = {ADAPTIVE: 0.3, SGD: 0.5}
 SGD_SHARE = 0.3
-SGD_HANDOVER = 0.8  # how much of the rate share above SGD_SHARE remains after an exchange
+SGD_HANDOVER = 0.5  # how much of the rate share above SGD_SHARE remains after an exchange
 # An owner that cannot scale its steps stops the scaling up to so many edges away.
 REACH = 16
 
@@ -50,7 +51,8 @@ class Scaling:
         """Return the next turn's scaling, from the cosine of the last two mean gradients."""
         if not self.kind:
             return self
-        tolerance = TOLERANCE * (1 - overlap_share)  # steps during an exchange notice a swing later
+        # Steps during an exchange notice a swing later.
+        tolerance = TOLERANCE[self.kind] * (1 - overlap_share)
         damping = self.damping * math.exp(DAMPING_SPEED * (cosine + tolerance))
         rate_share = (
             SGD_SHARE + SGD_HANDOVER * (self.rate_share - SGD_SHARE) if self.kind == SGD else 1.0

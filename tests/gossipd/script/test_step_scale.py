@@ -61,3 +61,21 @@ def test_sgd_is_treated_like_adam_if_the_outer_momentum_misses_a_weight(is_spars
     optimizer.step()
     turn.mean()
     assert turn.hook.optimizer_kind == "adaptive"
+
+
+@pytest.mark.parametrize(("momentum", "first_move"), [(0.9, 0.5), (0.3, 0.25)])
+def test_sgd_shares_the_factor_between_its_rate_and_its_momentum(momentum, first_move):
+    model = linear()
+    weight = next(model.parameters())
+    optimizer = torch.optim.SGD(model.parameters(), 1.0, momentum)
+    turn = Corrected(model, optimizer)
+    turn.hook.begin_turn(None)
+    turn.hook.step_factor = 0.25
+    moves = []
+    for _ in range(40):
+        before = weight.detach().clone()
+        weight.grad = torch.ones_like(weight)
+        optimizer.step()
+        moves.append((before - weight).mean().item())
+    assert (moves[0], moves[-1]) == pytest.approx((first_move, 0.25 / (1 - momentum)), rel=1e-3)
+    assert optimizer.param_groups[0]["momentum"] == momentum
