@@ -219,13 +219,22 @@ class Inquiry:
                 else:
                     self.stage = Stage.CONFIRM
             case Stage.CONFIRM:
-                self.stage = Stage.WORSE if self._is_worse(loss) else Stage.KEEP
+                if self._is_worse(loss):
+                    self.stage = Stage.WORSE
+                elif self._may_show_late and steps_left:  # this batch may have been an easy one
+                    self.watched.append(loss)
+                else:
+                    self.stage = Stage.KEEP
+
+    @property
+    def _may_show_late(self) -> bool:
+        return self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
 
     def conclusion(self) -> Stage:
         """Return how the inquiry ends if no further step comes."""
         # These stages are reached only after the good model has proved better.
         if self.stage in (Stage.GOOD_AFTER_STEP, Stage.CONFIRM):
-            return Stage.WORSE
+            return Stage.WORSE if self._is_worse(self.watched[-1]) else Stage.KEEP
         # A second comparison begins only after the first has shown no harm.
         has_passed_comparison = self._comparison_number > 1
         if has_passed_comparison or (self.watched and not self._is_worse(self.watched[-1])):
@@ -243,8 +252,7 @@ class Inquiry:
         # harm of all its steps but the last has had time to show, so one loss is enough.
         has_waited = self.jump is None or len(self.watched) >= WATCHED_STEPS
         if not self._is_worse(loss):
-            needs_more_steps = self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
-            may_end = has_waited and is_due and not needs_more_steps
+            may_end = has_waited and is_due and not self._may_show_late
             if may_end or len(self.watched) >= MAX_WATCHED_STEPS:
                 self.stage = Stage.KEEP
         elif is_latest and steps_left and (has_waited or steps_left == 1):
