@@ -14,8 +14,8 @@ class StepTimes:
     def __init__(self) -> None:
         self._since = time.perf_counter()
         self._total_s = 0.0
-        self._step_began_s = 0.0  # the total when the current step began
-        self._longest_s = 0.0
+        self._has_stepped = False
+        self._warm_up_s = 0.0  # of the script's very first step, if that is among these steps
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -28,22 +28,25 @@ class StepTimes:
 
     def end_step(self) -> None:
         """A step is over."""
-        self._add_elapsed()
-        self._longest_s = max(self._longest_s, self._total_s - self._step_began_s)
-        self._step_began_s = self._total_s
+        if not self._has_stepped:
+            self._has_stepped = True
+            self._add_elapsed()
+            self._warm_up_s = self._total_s
 
     def take(self, steps: int) -> tuple[float, float]:
-        """Return the seconds of all `steps` steps and of a typical step, and reset the times.
+        """Return the seconds of all `steps` steps and of a mean step, and reset the times.
 
-        The typical step is the mean without the longest step, which may have compiled or validated
-        the model.
+        The mean leaves out the script's first step, which may compile the model. Any other long
+        step counts: on a GPU, the step that reads a result waits for all steps before it.
         """
         self._add_elapsed()
         total_s = self._total_s
-        step_s = (total_s - self._longest_s) / (steps - 1) if steps > 1 else total_s
+        if self._warm_up_s and steps > 1:
+            step_s = (total_s - self._warm_up_s) / (steps - 1)
+        else:
+            step_s = total_s / max(1, steps)
         self._total_s = 0.0
-        self._step_began_s = 0.0
-        self._longest_s = 0.0
+        self._warm_up_s = 0.0
         return total_s, step_s
 
     def _add_elapsed(self) -> None:
