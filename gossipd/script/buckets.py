@@ -127,7 +127,7 @@ class Bucket:
 
 
 def batches(
-    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: int = 0
+    pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: float = 0
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
     """Group tensors that can share a bucket, because they have the same device and dtype.
 

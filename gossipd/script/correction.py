@@ -7,7 +7,7 @@ Terms:
 - with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
 - a *bucket* holds several tensors in one flat tensor (`gossipd.script.buckets`);
 - `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
-  tensor: `local_part` returns that shard, and `own_part` cuts it out of the first process's tensor.
+  tensor: `local_part` returns that shard, and `own_parts` cuts it out of the whole tensor.
 
 With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
 et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
@@ -46,7 +46,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from gossipd.script.buckets import PIECE_VALUES, Bucket, batches, pieces
+from gossipd.script.buckets import MAX_VALUES, PIECE_VALUES, Bucket, batches, on_host, pieces
 from gossipd.script.correctable import searches_line
 from gossipd.script.gradient_hooks import GradientHooks
 from gossipd.script.lookahead import Lasting, Lookahead
@@ -54,7 +54,7 @@ from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks
 from gossipd.script.segments import Segments
 from gossipd.script.step_scale import ScaledRates, kind_of
-from gossipd.script.tensors import is_distributed, local_part, own_part
+from gossipd.script.tensors import is_distributed, local_part, own_parts
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -418,13 +418,15 @@ class GradientCorrection:
 
         # `shared` is [correction of each weight, then lookahead of each weight].
         parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
-        corrections = {}
-        for index, weight in enumerate(weights):
-            slot = self._slots[id(weight)]
-            corrections[slot] = own_part(parts[index], weight, self._ranks).bfloat16()
-            lookahead = own_part(parts[len(weights) + index], weight, self._ranks)
-            slot.lookahead = lookahead.bfloat16().cpu()
-        self._use_corrections(corrections)
+
+        def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
+            pairs = zip(weights, parts, strict=True)
+            for weight, shard in own_parts(pairs, self._ranks, torch.bfloat16):
+                yield shard, self._slots[id(weight)]
+
+        self._use_corrections({slot: shard for shard, slot in own(parts[: len(weights)])})
+        for shard, slot in on_host(own(parts[len(weights) :])):
+            slot.lookahead = shard
 
     def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
         """Store each slot's correction in its group's flat tensor. This empties `corrections`."""
@@ -445,30 +447,43 @@ class GradientCorrection:
 
         weights = self._parameters()
         parts = _split_vector(out, torch.float32, weights)
-        if self._is_distributed(weights):
-            for weight, part in zip(weights, parts, strict=True):
-                mean = self._mean_of_processes(self._slots.get(id(weight)) or _Slot(weight))
-                if part is not None:
-                    part.copy_(mean)
-            return
         places = dict(zip(map(id, weights), parts, strict=True))
-        for group in self._groups:
-            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
-                if (part := places.get(id(slot.weight))) is not None:
-                    torch.div(total, max(1, slot.steps), out=part)
+        sums = self._sums_of_processes() if self._is_distributed(weights) else self._own_sums()
+        for slot, total, steps in sums:
+            if (part := places.get(id(slot.weight))) is not None:
+                torch.div(total, max(1, steps), out=part)
         for key, part in places.items():
             # The script has replaced this parameter during the turn, so it has no sum.
             if key not in self._slots and part is not None:
                 part.zero_()
 
-    def _mean_of_processes(self, slot: _Slot) -> Tensor:
-        """Return a weight's mean gradient over all processes. All of them call this."""
+    def _own_sums(self) -> Iterator[tuple[_Slot, Tensor, int]]:
+        """Yield each slot with its sum on the CPU, and its number of steps."""
+        for group in self._groups:
+            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
+                yield slot, total, slot.steps
+
+    def _sums_of_processes(self) -> Iterator[tuple[_Slot, Tensor, int]]:
+        """Like `_own_sums`, over all processes, which all call this. It overwrites the sums."""
         import torch
 
-        total = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)  # with its sharding
-        if slot.total is not None:
-            local_part(total).copy_(slot.total)
-        return self._ranks.mean(total, slot.steps)
+        replicated = []
+        for slot in self._slots.values():
+            assert slot.total is not None
+            if hasattr(slot.weight, "to_local"):  # FSDP2 has averaged the gradients already
+                sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
+                local_part(sharded).copy_(slot.total)
+                yield slot, self._ranks.whole(sharded).cpu(), slot.steps
+            else:
+                replicated.append((slot.total, slot))
+        for totals, slots in batches(replicated, max_on_host=MAX_VALUES):
+            bucket = Bucket(totals)
+            flat = bucket.gather(totals, torch.float32)
+            # With ZeRO, only one process steps each weight. So the steps are added up too.
+            steps = torch.tensor([slot.steps for slot in slots], device="cpu")
+            self._ranks.add_up(flat)
+            self._ranks.add_up(steps)
+            yield from zip(slots, bucket.to_host(flat), steps.tolist(), strict=True)
 
     def _clear_sums(self) -> None:
         """Begin new sums. The tensors are only marked here, and zeroed at their next use."""

@@ -66,7 +66,7 @@ class Ranks:
         return [math.inf if math.isnan(value) else value for value in values]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
-        """Raise Refused if `whole` and `spread` cannot work with a model's tensors."""
+        """Raise Refused if a model's tensors cannot be gathered and broadcast."""
 
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
@@ -95,16 +95,11 @@ class Ranks:
         """Return all values as a plain tensor, to be read only."""
         return plain(self.gathered(tensor))
 
-    def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
-        """Return the mean over all processes. In each process, `total` is the sum of `count`
-        tensors. Returns zeros if all counts are 0.
-        """
-        return self.whole(total) / max(1, count)
+    def add_up(self, values: torch.Tensor) -> None:
+        """Replace `values` by their sum over all processes."""
 
-    def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
-        """Broadcast the first process's `value`, with the device and the sharding of `like`."""
-        assert value is not None
-        return _sharded_like(like, value.to(like.device))
+    def broadcast(self, values: torch.Tensor) -> None:
+        """Replace `values` by those of the first process."""
 
 
 class DistributedRanks(Ranks):
@@ -159,26 +154,11 @@ class DistributedRanks(Ranks):
             if names:
                 raise Refused(SPLIT_MODEL.format(names[0]))
 
-    def mean(self, total: torch.Tensor, count: int) -> torch.Tensor:
-        import torch
+    def add_up(self, values: torch.Tensor) -> None:
+        self._distributed.all_reduce(values, group=self._group_for(values))
 
-        if hasattr(total, "to_local"):  # a DTensor: FSDP2 has averaged the gradients already
-            return self.whole(total) / max(1, count)
-        # With ZeRO, only one process steps each weight, and the others have a count of 0. So add up
-        # the counts as well as the totals, in one operation.
-        values = plain(total)
-        total_and_count = torch.cat([values.flatten(), values.new_tensor([count])])
-        self._distributed.all_reduce(total_and_count, group=self._group_for(total))
-        return (total_and_count[:-1] / total_and_count[-1].clamp(min=1)).view(total.shape)
-
-    def spread(self, value: torch.Tensor | None, like: torch.Tensor) -> torch.Tensor:
-        import torch
-
-        whole: torch.Tensor = torch.empty(like.shape, dtype=torch.float32, device=like.device)
-        if value is not None:
-            whole.copy_(value)
-        self._distributed.broadcast(whole, src=0, group=self._group_for(whole))
-        return _sharded_like(like, whole)
+    def broadcast(self, values: torch.Tensor) -> None:
+        self._distributed.broadcast(values, src=0, group=self._group_for(values))
 
     def _all_gather(self, answer: T) -> list[T]:
         answers = [answer] * self.count
@@ -195,7 +175,7 @@ def _mesh_of(tensor: torch.Tensor) -> Any:
     return getattr(tensor, "device_mesh", None) if hasattr(tensor, "to_local") else None
 
 
-def _sharded_like(like: Any, whole: torch.Tensor) -> torch.Tensor:
+def sharded_like(like: Any, whole: torch.Tensor) -> torch.Tensor:
     """Shard a tensor that is equal in all processes, if `like` is a DTensor."""
     if (mesh := _mesh_of(like)) is None:
         return whole

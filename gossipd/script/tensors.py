@@ -24,17 +24,16 @@ from __future__ import annotations
 import math
 import warnings
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from gossipd.script.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
 from gossipd.script.names import by_unwrapped_name, unwrapped_name
 from gossipd.script.protocol import Refused
+from gossipd.script.ranks import Ranks, sharded_like
 from gossipd.script.subclasses import assign, is_quantized, is_wrapper, plain
 
 if TYPE_CHECKING:
     import torch
-
-    from gossipd.script.ranks import Ranks
 
     Part = tuple[torch.Tensor, torch.Tensor | None]  # a tensor, and its part of a vector
 
@@ -99,7 +98,7 @@ class Weights(Protocol):
 class Tensors:
     """Implements `Weights` for the trainable tensors of a torch module, or of a dictionary.
 
-    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_part`
+    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_parts`
     broadcasts a part of the vector. Both are collective operations. So a process without the
     vector goes through the same tensors in the same order, with None for each part.
     """
@@ -262,8 +261,10 @@ class Tensors:
         """Take pairs of a tensor and its slice of the vector. Yield them in groups that fit into
         one bucket, each as two lists: this process's shards of the tensors, and of the slices.
         """
-        own = ((local_part(tensor), own_part(part, tensor, self._ranks)) for tensor, part in pairs)
-        return batches(own, self._bucket_values)
+        import torch
+
+        own = own_parts(pairs, self._ranks, torch.float32, self._bucket_values)
+        return batches(((local_part(tensor), part) for tensor, part in own), self._bucket_values)
 
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
@@ -402,12 +403,20 @@ def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
     return ranks.count > 1 or hasattr(tensor, "to_local")
 
 
-def own_part(value: torch.Tensor | None, like: torch.Tensor, ranks: Ranks) -> torch.Tensor:
-    """Broadcast the first process's `value`, and return this process's part of it, on any device.
-    All processes call this."""
-    if value is None or is_distributed(like, ranks):
-        return local_part(ranks.spread(value, like))
-    return value
+def own_parts(
+    pairs: Iterable[Part], ranks: Ranks, dtype: Any, max_values: float = MAX_VALUES
+) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Broadcast the first process's values of each tensor, one bucket at a time. Yield each tensor
+    with this process's shard of them, in any order and on any device. All processes call this."""
+    for tensors, parts in batches(pairs, max_values, max_on_host=max_values):
+        if not any(is_distributed(tensor, ranks) for tensor in tensors):
+            yield from zip(tensors, cast("list[torch.Tensor]", parts), strict=True)
+            continue
+        bucket = Bucket(tensors)
+        flat = bucket.gather(parts, dtype)
+        ranks.broadcast(flat)
+        for tensor, whole in zip(tensors, bucket.views(flat), strict=True):
+            yield tensor, local_part(sharded_like(tensor, whole))
 
 
 def local_part(tensor: torch.Tensor) -> torch.Tensor:

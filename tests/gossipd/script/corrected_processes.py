@@ -1,5 +1,7 @@
 """A script for torchrun: corrected steps with DDP, ZeRO and FSDP2 equal those of one process."""
 
+from unittest.mock import patch
+
 import torch
 from torch import distributed, nn
 from torch.distributed.optim import ZeroRedundancyOptimizer
@@ -7,6 +9,7 @@ from torch.distributed.optim import ZeroRedundancyOptimizer
 from gossipd.script.correction import GradientCorrection
 from gossipd.script.optimizers import Optimizers
 from gossipd.script.ranks import Ranks, current_ranks
+from gossipd.script.tensors import Tensors
 
 
 def train(kind, ranks):
@@ -37,8 +40,28 @@ def train(kind, ranks):
     return torch.cat([ranks.whole(weight).flatten() for weight in parameters]), mean
 
 
+def count_collectives(layers, ranks):
+    """Count those of one exchange."""
+    model = nn.Sequential(*(nn.Linear(4, 4, bias=False) for _ in range(layers)))
+    optimizer = torch.optim.SGD(model.parameters(), 0.1)
+    hook = GradientCorrection(Optimizers(optimizer), lambda: list(model.parameters()), ranks)
+    shared = torch.ones(16 * layers).numpy().data if ranks.is_first else None
+    with (
+        patch.object(distributed, "broadcast", wraps=distributed.broadcast) as broadcast,
+        patch.object(distributed, "all_reduce", wraps=distributed.all_reduce) as all_reduce,
+    ):
+        Tensors(model, ranks).replace(shared, buffers=False)
+        assert all((weight == 1).all() for weight in model.parameters())
+        hook.begin_turn(shared)
+        model(torch.zeros(4)).sum().backward()
+        optimizer.step()
+        hook.write_mean(shared)
+    return broadcast.call_count + all_reduce.call_count
+
+
 distributed.init_process_group("gloo")
 both = current_ranks()
+assert count_collectives(8, both) == count_collectives(80, both) == 8
 expected_weights, expected_mean = train("alone", Ranks())
 kinds = ["ddp", "zero"]
 if torch.__version__ >= "2.7":  # FSDP2 of PyTorch 2.6 does not run on the CPU
