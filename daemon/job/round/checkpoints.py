@@ -1,5 +1,5 @@
 """Decides when a run saves a checkpoint: every `checkpoint_every` rounds, and during long rounds
-once a minute.
+once a minute. Costly saves are further apart, unless the job has changed that setting.
 
 If the disk is full, the checkpoint is skipped and training continues. A training script does not
 wait for its checkpoints: they are written while it does the steps of the next round.
@@ -18,15 +18,16 @@ from daemon.job.processes.learner_process import Learner, LearnerFailed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Progress
 from gossipd.messages import NO_MESSAGE, Message
-from learner.job.settings import Job
+from learner.job.settings import Job, Training
 from learner.metadata.model_figures import Figures
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
-# A crash of the learner loses at most MAX_LOST_S of training, whatever the job's settings say. If a
-# save takes long, the interval is SAVE_FACTOR times its duration instead, so that saving a large
-# model takes at most 5 % of the time.
-MAX_LOST_S = 60.0
+MAX_LOST_S = 60.0  # of training, in a crash, unless saves are costly
+# After a save that takes longer than CHEAP_S, the next one waits for SAVE_FACTOR times its
+# duration. So saving takes at most 5 % of the time, as far as MAX_INTERVAL_S allows.
+CHEAP_S = 0.1
 SAVE_FACTOR = 20.0
+MAX_INTERVAL_S = 600.0
 
 
 class Checkpoints:
@@ -37,6 +38,7 @@ class Checkpoints:
         self._learner = learner
         self._job = job
         self._due_at = trio.current_time() + MAX_LOST_S
+        self._affordable_at = trio.current_time()
         # True if a save waits until the script has begun its next round.
         self._is_postponed = False
         # The metrics of the model in the newest checkpoint. After the learner has ended, an export
@@ -54,9 +56,12 @@ class Checkpoints:
         `completed` is the number of completed rounds, or None in the middle of a round. `span` is
         how many rounds were completed together since the last call at a round's end.
         """
+        now = trio.current_time()
+        every = self._job.training.checkpoint_every
         # Whether one of the last `span` rounds is a multiple of `checkpoint_every`.
-        is_wanted = completed is not None and completed % self._job.training.checkpoint_every < span
-        return is_wanted or self._is_postponed or trio.current_time() > self._due_at
+        is_wanted = completed is not None and completed % every < span
+        may_save = now >= self._affordable_at or every != Training().checkpoint_every
+        return (is_wanted and may_save) or self._is_postponed or now > self._due_at
 
     async def end_round(self, completed: int | None, *, span: int = 1) -> None:
         """Save a checkpoint if that is due. The arguments are as in `is_due`.
@@ -98,4 +103,6 @@ class Checkpoints:
             progress.checkpoint.error = NO_MESSAGE
             self.metrics = saved.figures or None
         duration_s = trio.current_time() - began
-        self._due_at = began + max(MAX_LOST_S, SAVE_FACTOR * duration_s)
+        interval_s = min(MAX_INTERVAL_S, SAVE_FACTOR * duration_s) if duration_s > CHEAP_S else 0.0
+        self._affordable_at = began + interval_s
+        self._due_at = began + max(MAX_LOST_S, interval_s)

@@ -126,7 +126,12 @@ class Training:
         continues=True,
     )
     checkpoint_every: int = setting(
-        10, "rounds between checkpoints", minimum=1, maximum=10**9, continues=True
+        10,
+        "rounds between checkpoints. At 10, costly ones are spaced to take at most 5 % of the time,"
+        " up to ten minutes apart; any other value is kept exactly",
+        minimum=1,
+        maximum=10**9,
+        continues=True,
     )
     converged_change: float = setting(
         0.0,

@@ -3,6 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
+import trio
 
 from daemon.job.round.checkpoints import MAX_LOST_S, Checkpoints
 from daemon.job.state.progress import Checkpoint, Position, Progress
@@ -15,9 +16,11 @@ class Saver:
 
     def __init__(self):
         self.saved = 0
+        self.save_s = 0
 
     async def call(self, command, answer):
         self.saved += 1
+        await trio.sleep(self.save_s)
         return CheckpointSaved("", self.saved, 0.0), b""
 
 
@@ -25,9 +28,9 @@ class Saver:
 def checkpoints(clock):
     """Checkpoints after every round: checkpoints(model's name) gives them and their learner."""
 
-    def make(model):
+    def make(model, every=1):
         progress = Progress(position=Position(round=1), checkpoint=Checkpoint(round=0))
-        job = Job(model=Model(model), training=Training(checkpoint_every=1))
+        job = Job(model=Model(model), training=Training(checkpoint_every=every))
         learner = Saver()
         local = SimpleNamespace(progress=progress, rounds=SimpleNamespace(hurry=lambda: None))
         return Checkpoints(local, learner, job=job), learner
@@ -60,3 +63,24 @@ async def test_long_rounds_are_saved_in_between(checkpoints, clock):
     made, _ = checkpoints("script")
     clock.jump(MAX_LOST_S + 1)
     assert made.is_due()
+
+
+@pytest.mark.parametrize(
+    ("every", "round_s", "save_s", "saves"),
+    [
+        (10, 0.01, 0.05, 100),  # cheap
+        (10, 1, 0.5, 100),
+        (10, 1, 2, 25),  # 5 %
+        (10, 1, 100, 2),  # ten minutes
+        (20, 1, 2, 50),  # as the job says
+    ],
+)
+async def test_only_costly_checkpoints_of_the_default_are_further_apart(
+    checkpoints, every, round_s, save_s, saves
+):
+    made, learner = checkpoints("linear", every)
+    learner.save_s = save_s
+    for round in range(1, 1001):
+        await trio.sleep(round_s)
+        await made.end_round(round)
+    assert learner.saved == saves
