@@ -7,7 +7,7 @@ training imports PyTorch.
 Rules kept here:
 - blocking I/O: receive a command on the inherited socket, send exactly one reply;
 - between two batches of long work it sends `Working` and answers other commands until it receives
-  `GoOn`;
+  `GoOn`. While it waits for a script, a new `Configure` replaces that work;
 - it never outlives its daemon: it exits with 0 when the channel closes, and with 3 when a thread
   sees that the parent process died (a long step does not read the channel);
 - it logs to standard error, and ignores Ctrl-C, SIGHUP and SIGTERM: the daemon stops it.
@@ -25,16 +25,21 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from gossipd.system import channels, processes
-from learner.protocol.channel import Channel, ChannelClosed
+from learner.protocol.channel import Channel, ChannelClosed, Received
 from learner.protocol.libraries import NO_TORCH, lacks_torch
 from learner.protocol.means import CheckValues
-from learner.protocol.messages import Failed, GoOn, ReadRows, Working
+from learner.protocol.messages import Configure, Failed, GoOn, Message, ReadRows, Working
 from learner.protocol.shared_memory import Pool
 
 if TYPE_CHECKING:
+    from learner.exchange.interface import Answer
     from learner.learner import Learner
 
 EXIT_ORPHANED = 3
+
+
+class _Replaced(BaseException):
+    """Ends a command without a reply, and carries the next one. No handler of errors may catch it."""
 
 
 def main() -> int:
@@ -112,18 +117,27 @@ def serve(channel: Channel, learner: Learner) -> None:
     def pause(working: Working) -> None:
         """Report the progress of long work, and answer other commands until it may go on."""
         channel.send(working)
-        answer_until_go_on()
+        answer_until_go_on(is_replaceable=bool(working.no_script))
 
-    def answer_until_go_on() -> None:
+    def answer_until_go_on(*, is_replaceable: bool = False) -> None:
         while True:
             wait_for_command()
             command, payload = channel.receive()
             if isinstance(command, GoOn):
                 return
-            reply, outgoing = learner.answer(command, payload)
+            if is_replaceable and isinstance(command, Configure):
+                raise _Replaced(command)
+            reply, outgoing = answer(command, payload)
             del payload  # so that the reply can hand the shared memory back to the daemon
             channel.send(reply, outgoing)
             del outgoing
+
+    def answer(command: Message, payload: Received) -> Answer:
+        while True:
+            try:
+                return learner.answer(command, payload)
+            except _Replaced as replaced:
+                (command,) = replaced.args
 
     def wait_for_command() -> None:
         """Serve the learner's other sockets, through which training scripts connect, until a

@@ -74,18 +74,26 @@ class AttachedScript:
         regularly, with the reason. `on_grown` is called if the script brings more layers."""
         model = self._model
         server = self.server
+
+        def report_absence() -> None:
+            if server.is_attached:
+                return
+            # Drop the growth of a script that has left. Do this before `on_waiting`, during which
+            # another script may attach and set its own.
+            model.growth = None
+            refusal = server.refusal
+            on_waiting(
+                f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
+            )
+
         # `growth` has the larger memory for a script with more layers, until the run switches to
         # it. A script sends "ready" when it has written its weights to the memory.
         while not server.is_attached or not model.has_weights or model.growth is not None:
-            server.serve()
+            # A script that has just submitted another run must not attach to this one. The daemon
+            # answers the report with that run.
+            server.serve(before_accept=report_absence)
             if not server.is_attached:
-                # Drop the growth of a script that has left. Do this before `on_waiting`, during
-                # which another script may attach and set its own.
-                model.growth = None
-                refusal = server.refusal
-                on_waiting(
-                    f"{NO_SCRIPT}; the last one was refused: {refusal}" if refusal else NO_SCRIPT
-                )
+                report_absence()
             elif model.growth is not None and server.take("ready"):
                 model.grow()
                 on_grown()

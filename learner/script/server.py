@@ -178,13 +178,14 @@ class ScriptServer:
         assert self._channel is not None
         return self._channel.segments.pop()
 
-    def serve(self) -> None:
+    def serve(self, before_accept: Callable[[], None] = lambda: None) -> None:
         """Wait up to WAIT_S for a script or a message, and handle it."""
         sources: list[Any] = [self._listener]
         if self._channel is not None:
             sources.append(self._channel)
         ready = channels.wait_readable(sources, WAIT_S)
         if self._listener in ready:
+            before_accept()
             self.accept()
         self.read()
 

@@ -38,6 +38,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, NoReturn
@@ -153,7 +154,10 @@ class ScriptTrainer:
         self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
         self._server = self._script.server
         if known is None:
-            self.wait_for_script(wait)
+            with ExitStack() as on_failure:
+                on_failure.callback(self.close)
+                self.wait_for_script(wait)
+                on_failure.pop_all()
 
     def __len__(self) -> int:
         return 1

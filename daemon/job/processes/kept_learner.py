@@ -5,10 +5,12 @@ A *run* is one training. An *experiment* is a series of runs that a user's train
 the same hyperparameters, such as the folds of a cross-validation.
 
 A new process imports PyTorch, which takes longer than a small run. So a separate Trio task holds
-the process, and lends it to one run after the other.
+the process, and lends it to one run after the other. A script's first `attach` also makes a new
+run, with its own length, while the learner is still starting or waiting for that script.
 
 Rules kept here:
-- a learner is kept only if no command was interrupted, so that it is ready for the next command;
+- a learner is kept only if no command was interrupted, so that it is ready for the next command.
+  The exception is the Configure of a script's job, which the next Configure replaces;
 - a learner that runs a job's code is never kept: that code may have changed.
 """
 
@@ -22,12 +24,19 @@ from typing import TypeVar
 import trio
 
 from daemon.job.posting.board import JobBoard
-from daemon.job.processes.learner_process import Between, Learner, LearnerDied, LearnerFailed
+from daemon.job.processes.learner_process import (
+    Between,
+    Learner,
+    LearnerDied,
+    LearnerFailed,
+    run_in,
+)
 from learner.job.settings import Job
 from learner.protocol.channel import Buffer
-from learner.protocol.messages import Command, Reply
+from learner.protocol.messages import Command, Configure, Reply, Working
 from learner.protocol.shared_memory import Payload
 from learner.sandbox.confinement import Reach
+from overlay.transport.websocket import open_unwrapping_nursery
 
 R = TypeVar("R", bound=Reply)
 # A context manager that starts a new learner, which ends with the block. Its first argument returns
@@ -36,12 +45,14 @@ R = TypeVar("R", bound=Reply)
 StartLearner = Callable[[Callable[[], str], Reach | None], AbstractAsyncContextManager[Learner]]
 
 
-def may_share_learner(job: Job, following: Job) -> bool:
-    """Whether the learner of `job` may be reused for the `following` job."""
+def may_share_learner(job: Job, following: Job, *, is_used: bool = True) -> bool:
+    """Whether the learner of `job` may be reused for the `following` job. It `is_used` once it has
+    been configured."""
     # `local_names` lists the code and files of this machine that a job uses.
     runs_code = job.local_names() or following.local_names()
     is_in_experiment = following.experiment.number > 0
-    return job.trains_script and is_in_experiment and not runs_code
+    are_scripts = job.trains_script and following.trains_script
+    return are_scripts and (is_in_experiment or not is_used) and not runs_code
 
 
 class _HeldLearner:
@@ -50,11 +61,15 @@ class _HeldLearner:
     Setting the event `release` ends the learner, and `has_ended` is set when that is done.
     """
 
-    def __init__(self, learner: Learner) -> None:
+    def __init__(self, learner: Learner, nursery: trio.Nursery, *, trains_script: bool) -> None:
+        self.is_used = False
         self.open_commands = 0
         self.release = trio.Event()
         self.has_ended = trio.Event()
         self._learner = learner
+        self._nursery = nursery
+        self._trains_script = trains_script
+        self._configuring = trio.Lock()
 
     @property
     def pid(self) -> int:
@@ -67,6 +82,8 @@ class _HeldLearner:
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
+        if self._trains_script and isinstance(command, Configure) and not self.is_used:
+            return await self._configure(command, answer, between)
         # The count is not lowered if the call is cancelled, or if the learner dies. LearnerFailed
         # is an answer: the learner has reported an error, and is ready for the next command.
         self.open_commands += 1
@@ -76,6 +93,34 @@ class _HeldLearner:
             self.open_commands -= 1
             raise
         self.open_commands -= 1
+        return reply
+
+    async def _configure(
+        self, command: Configure, answer: type[R], between: Between | None
+    ) -> tuple[R, Buffer]:
+        """Call in another task, because a cancelled call kills the process. If the caller is gone,
+        the learner is left at its next pause."""
+        is_awaited = True
+
+        def check_awaited() -> None:
+            if not is_awaited:
+                raise LearnerFailed("anew", "another run has been submitted")
+
+        async def while_awaited(working: Working) -> None:
+            check_awaited()
+            if between is not None:
+                await between(working)
+
+        async def configure() -> tuple[R, Buffer]:
+            async with self._configuring:
+                check_awaited()
+                return await self._learner.call(command, answer, (), while_awaited)
+
+        try:
+            reply = await run_in(self._nursery, configure)
+        finally:
+            is_awaited = False
+        self.is_used = True
         return reply
 
     async def died(self) -> LearnerDied:
@@ -106,12 +151,12 @@ class LearnerKeeper:
         The learner ends with the block, unless another run has been submitted by then that may
         reuse it. Raises LearnerDied.
         """
-        if self._job is None or not may_share_learner(self._job, job):
+        if not self._may_keep_for(job):
             await self.release()
         self._run = run
         self._job = job
         if self._held is None:
-            self._held = await self._nursery.start(self._hold, reach)
+            self._held = await self._nursery.start(self._hold, job, reach)
         held = self._held
         assert held is not None
         try:
@@ -119,10 +164,15 @@ class LearnerKeeper:
         finally:
             posted = self._board.posted  # the network's newest job, with its run
             is_followed = (
-                posted is not None and posted.run != run and may_share_learner(job, posted.job)
+                posted is not None and posted.run != run and self._may_keep_for(posted.job)
             )
             if held.open_commands or not is_followed:
                 await self.release()
+
+    def _may_keep_for(self, following: Job) -> bool:
+        if self._job is None or self._held is None:
+            return False
+        return may_share_learner(self._job, following, is_used=self._held.is_used)
 
     async def release(self) -> None:
         """End the learner, if there is one."""
@@ -133,14 +183,20 @@ class LearnerKeeper:
             with trio.CancelScope(shield=True):
                 await held.has_ended.wait()
 
-    async def _hold(self, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]) -> None:
+    async def _hold(
+        self, job: Job, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]
+    ) -> None:
         """Start a learner, and keep it alive until it is released."""
         held = None
         try:
-            async with self._start_learner(lambda: self._run, reach) as learner:
-                held = _HeldLearner(learner)
+            async with (
+                self._start_learner(lambda: self._run, reach) as learner,
+                open_unwrapping_nursery() as nursery,
+            ):
+                held = _HeldLearner(learner, nursery, trains_script=job.trains_script)
                 task_status.started(held)
                 await held.release.wait()
+                nursery.cancel_scope.cancel()
         finally:
             if held is not None:
                 held.has_ended.set()
