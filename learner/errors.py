@@ -20,7 +20,7 @@ from gossipd.messages import Message, Remedy
 
 # What the mistake is in. "layout": the names or shapes of the model's tensors do not fit. "script":
 # a user's own training program. "anew" is no mistake: it asks the daemon to start a new learner.
-Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew"]
+Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew", "library"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 # Texts by which a lack of GPU memory is recognized. The first is in the errors of PyTorch's
 # allocators and of drivers, the second in those of cuBLAS and cuDNN. The type of the exception is

@@ -29,6 +29,7 @@ from learner.study import Study, StudyCommand, Training, load_study
 COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,
     messages.RunAhead: Session.run_ahead,
+    messages.LoadKernels: Session.load_kernels,
     messages.Encode: Session.encode,
     messages.Mix: Session.mix,
     messages.Meet: Session.meet,

@@ -20,18 +20,31 @@ Rules kept here:
 
 from __future__ import annotations
 
-from typing import Protocol
+import math
+from collections.abc import Callable
+from functools import cached_property
+from typing import Any, Protocol, TypeVar
 
+import numpy
 import torch
+import xxhash
+from numpy.typing import NDArray
 from torch import Tensor
 
 from learner.algorithms.base import Algorithm
-from learner.algorithms.round import GroupMean, Round
+from learner.algorithms.round import Round
 from learner.algorithms.scaffold import (
     Scaffold,
     ScaffoldRound,
 )
+from learner.algorithms.scaffold_evidence import Gains
+from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
+from learner.job.fields import Field
+from learner.kernels.blocks import Block, Blocks, Floats, Halves, as_array
+from learner.kernels.loading import kernels
+from learner.model.part import BUFFERS
 
+T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
 START = "start"
 # The entries of `scaffold`'s memory that come from its own steps. The rest of the memory must
@@ -39,50 +52,92 @@ START = "start"
 OWN = ("correction", "capped", "norm", "scaling")
 
 
-class JointMean(GroupMean, Protocol):
-    """A mean that also knows the single messages."""
+class JointMean(Protocol):
+    """The weighted mean of a round's messages. Several threads read it, each other blocks."""
 
     is_of_changes: bool
     """Whether the messages are changes of the base. Otherwise they have whole models."""
+    tracker_count: int
+    """How many of the messages that count have a tracker."""
+
+    def exact(self, field: Field) -> Tensor:
+        """Return the mean of the buffers or of a scalar, float32 [1, k]."""
+
+    def tracker(self, block: Block) -> Floats:
+        """Return the mean tracker."""
+
+    def own_tracker(self, block: Block) -> Floats | None:
+        """Return this peer's tracker as it is in the mean; None if it has sent none."""
+
+    def mix(self, block: Block, own: Floats) -> Floats:
+        """Return the mean weights, and overwrite this peer's weights `own` with its next ones."""
 
 
 class JointRound(Round):
     """The joint rounds of `dpsgd`, for one peer."""
 
-    def base(self, part: slice) -> Tensor:
-        """Return a piece of the base, float32 [k]. The memory must have `start`."""
-        return self.algorithm.memory[START][0, part]
+    @cached_property
+    def blocks(self) -> Blocks:
+        """The blocks of the exchanged weights."""
+        return Blocks(self.tensor_sizes)
+
+    def base(self) -> Callable[[Block], Floats]:
+        """Return what reads the base, until the joint model changes. The memory must have z."""
+        memory = self.algorithm.memory
+        start = as_array(memory[START])
+        if not (beta := self._beta):
+            return lambda block: start[block.part]
+        momentum = as_array(memory["momentum"])
+        return lambda block: kernels.base_of(start[block.part], momentum[block.part], beta)
+
+    def digest(self) -> str:
+        """Hash what the base is computed from. This needs no kernel."""
+        digest = xxhash.xxh3_64()
+        for name in (START, "beta", "momentum") if self._beta else (START,):
+            digest.update(as_array(self.algorithm.memory[name]).data)
+        return digest.hexdigest()
+
+    @property
+    def _beta(self) -> float:
+        return float(self.algorithm.memory.get("beta", 0.0))
 
     def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model and the own model from the group's mean of a round."""
-        start = self._writable_start()
-        with torch.inference_mode():
-            for place, x in self._weight_pieces(mean):
-                part = place.in_message
-                start[part], x[:] = mean.weights(part, x)
-        self.algorithm.memory = {START: start[None]}
-
-    def _writable_start(self) -> Tensor:
-        """Return the joint weights z, float32 [w], for overwriting; zeros if there are none."""
         memory = self.algorithm.memory
-        return memory[START][0] if START in memory else torch.zeros(self.weight_count)
+        start = memory[START] if START in memory else torch.zeros(1, self.weight_count)
+        joint = as_array(start)
+        self.mix_model(mean, lambda block, mixed: numpy.copyto(joint[block.part], mixed))
+        self.algorithm.memory = {START: start}
+
+    def mix_model(self, mean: JointMean, then: Callable[[Block, Floats], T]) -> list[T]:
+        """Give the trainer its next model. `then` gets each block of the mean weights while that is
+        in the cache; return its results."""
+        trainer = self.algorithm.trainer
+        rows = [trainer.x[:, part].cpu() for part in self.weight_ranges]
+        own = self.blocks.views(*rows)
+        results = self.blocks.map(lambda block: then(block, mean.mix(block, own[block.index])))
+        for part, row in zip(self.weight_ranges, rows, strict=True):
+            trainer.put(row, (part,))
+        if buffer_ranges := self.algorithm.exchanged_ranges[len(rows) :]:
+            trainer.put(mean.exact(BUFFERS), buffer_ranges)
+        return results
 
 
 class JointScaffoldRound(ScaffoldRound, JointRound):
     """The joint rounds of `scaffold`, for one peer."""
 
-    def base(self, part: slice) -> Tensor:
-        """Return a piece of the base, z + beta · momentum. Before the first exchange, it is z."""
-        memory = self.algorithm.memory
-        start = memory[START][0, part]
-        if "beta" not in memory:
-            return start
-        return (memory["beta"][0] * memory["momentum"][0, part]).float().add_(start)
+    def tracker(self) -> Callable[[Block], Floats]:
+        """Return what reads t = d + λc, until the correction changes."""
+        gradient = as_array(self._gradient())
+        correction = as_array(self._history()["correction"])
+        return lambda block: kernels.tracker_of(
+            _contiguous(gradient, block), _contiguous(correction, block), KEPT
+        )
 
     def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model, the own model, the correction and the momentum."""
         algorithm = self.algorithm
-        self.update(mean)
+        self.update(_CompiledPasses(self, mean))
         # Whole models make a new joint model. The members' shared state may have differed, so it
         # begins anew.
         if not mean.is_of_changes:
@@ -91,8 +146,65 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             algorithm.memory |= {name: memory[name].zero_() for name in ("momentum", "beta")}
         algorithm.memory["round"] = torch.tensor([[round]])
 
-    def _keep_mean(self, part: slice, mixed: Tensor) -> None:
-        self.algorithm.memory[START][:, part] = mixed
+
+class _CompiledPasses:
+    """The `Passes` for a `JointMean`. They also move z."""
+
+    def __init__(self, round: JointScaffoldRound, mean: JointMean) -> None:
+        self.tracker_count: int | None = mean.tracker_count
+        self._round = round
+        self._mean = mean
+
+    def scalar(self, field: Field) -> Tensor:
+        return self._mean.exact(field)
+
+    def mix_trackers(self, out: Tensor) -> Tensor:
+        stored = self._exchanged(out)
+
+        def mix(block: Block) -> float:
+            tracker = self._mean.tracker(block)
+            kernels.store(tracker, stored[block.index])
+            return kernels.dot(tracker, tracker)
+
+        return torch.tensor([[math.sqrt(math.fsum(self._round.blocks.map(mix)))]])
+
+    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
+        start = as_array(vectors.start)
+        gradient = as_array(vectors.gradient)
+        correction = as_array(vectors.correction)
+        momentum = as_array(vectors.momentum)
+        capped = self._exchanged(vectors.capped)
+        mean_tracker = self._exchanged(vectors.mean_tracker)
+        exact_tracker = self._round.tracker()
+        tracker_share = float(share)
+
+        def update(block: Block, mixed: Floats) -> tuple[float, float, float]:
+            kernels.move(start[block.part], momentum[block.part], mixed)
+            sent = self._mean.own_tracker(block)
+            return kernels.correct(
+                correction[block.part],
+                capped[block.index],
+                mean_tracker[block.index],
+                exact_tracker(block) if sent is None else sent,
+                _contiguous(gradient, block),
+                tracker_share,
+                KEPT,
+                CAP if is_capped else 0.0,
+            )
+
+        sums = self._round.mix_model(self._mean, update)
+        gains = Gains(self._round.tensor_sizes, peers=1)
+        gains.sums[:, 0] = torch.from_numpy(self._round.blocks.by_tensor(numpy.add, sums).T)
+        return gains
+
+    def _exchanged(self, trained: Tensor) -> list[Halves]:
+        """Return each block's view of a vector that has all trained weights."""
+        return self._round.blocks.views(*(trained[:, part] for part in self._round.weight_ranges))
+
+
+def _contiguous(vector: NDArray[Any], block: Block) -> NDArray[Any]:
+    """Read a block of a vector that may be a view of a single zero."""
+    return numpy.ascontiguousarray(vector[block.part])
 
 
 def joint_round_of(algorithm: Algorithm) -> JointRound:

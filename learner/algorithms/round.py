@@ -22,53 +22,12 @@ from typing import Protocol, runtime_checkable
 
 from torch import Tensor
 
-from learner.aggregation.pieces import Vector, dense, pieces, read, shifted, write
+from learner.aggregation.pieces import Vector, dense, pieces, shifted, write
 from learner.algorithms.base import Algorithm, is_built_in
 from learner.job.fields import Field
 from learner.job.sizes import weighs_records
 from learner.model.fragments import Ranges
-from learner.model.part import BUFFERS
 from learner.training.local_training import LocalTraining, RunsAhead
-
-SCALAR = slice(0, 1)  # the only piece of a field with one value
-
-
-class GroupMean(Protocol):
-    """The weighted mean of a round's messages, whatever their form."""
-
-    tracker_count: int | None
-    """How many of the messages that count have a tracker; None if only their mean is known."""
-
-    def own_tracker(self, part: slice) -> Tensor | None:
-        """Return a piece of this peer's tracker as it is in the mean; None if that is exact."""
-
-    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
-        """Return a piece of a field other than the weights, float32 [n, k]."""
-
-    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
-        """Return a piece of the mean weights, and of this peer's next weights. Its present ones
-        are `own`."""
-
-
-class MeanOfWhole:
-    """The `GroupMean` in a mixed message, [n, m] or [m]."""
-
-    tracker_count: int | None = None
-
-    def __init__(self, mixed: Vector, spans: Mapping[Field, slice]) -> None:
-        self._mixed = mixed
-        self._spans = spans
-
-    def own_tracker(self, part: slice) -> None:
-        """The mixing has added this peer's rounding error back."""
-
-    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
-        values = read(self._mixed, shifted(part, self._spans[field].start))
-        return values if values.dim() == 2 else values[None]
-
-    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
-        mixed = read(self._mixed, part)
-        return mixed, mixed
 
 
 @runtime_checkable
@@ -91,6 +50,17 @@ class Round:
         """How many weights are exchanged, without the averaged buffers."""
         fragments = self.algorithm.fragments
         return fragments.values - fragments.exact
+
+    @cached_property
+    def weight_ranges(self) -> Ranges:
+        """Where those weights are in a model. The exchanged ranges go on with the buffers."""
+        trained = self.algorithm.trainer.layout.trained
+        return tuple(part for part in self.algorithm.exchanged_ranges if part.start < trained)
+
+    @cached_property
+    def spans(self) -> Mapping[Field, slice]:
+        """Where each field is in a message, if that is the same in all rounds."""
+        return dict(self.algorithm.part(1).spans())
 
     @cached_property
     def tensor_sizes(self) -> list[int]:
@@ -158,17 +128,6 @@ class Round:
             algorithm.trainer.put(self._whole(sent))
 
         return undo
-
-    def _weight_pieces(self, mean: GroupMean) -> Iterator[tuple[Place, Tensor]]:
-        """Yield the pieces of the weights for the caller to change, and average the buffers."""
-        algorithm = self.algorithm
-        count = self.weight_count
-        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
-            part = place.in_message
-            if part.start < count:
-                yield place, x
-            else:
-                x.copy_(mean.read(BUFFERS, shifted(part, -count)))
 
     def _take_steps_ahead(self, steps: int) -> None:
         if isinstance(self.algorithm, OwnStepsAhead):

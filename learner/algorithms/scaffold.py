@@ -39,7 +39,7 @@ Rules kept here:
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from functools import lru_cache, partial
 
@@ -47,14 +47,15 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read
+from learner.aggregation.pieces import Chain, Computed, Vector, dense, pieces, read, shifted
 from learner.algorithms.base import Algorithm, Memory, is_built_in
-from learner.algorithms.round import GroupMean, MeanOfWhole, Round, edit_pieces, places
+from learner.algorithms.round import Round, edit_pieces, places
 from learner.algorithms.scaffold_evidence import (
     MAX_BETA,
     Gains,
     judge_model,
 )
+from learner.algorithms.scaffold_passes import KEPT, Passes, Vectors, WholePasses, norm_of
 from learner.job import settings as job
 from learner.job.damping import KINDS, SGD, Scaling
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
@@ -68,13 +69,6 @@ from learner.training.local_training import (
     ScalesSteps,
 )
 
-# λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
-# other corrections no longer add up to zero; this error fades in about ten rounds. A smaller λ
-# carries gradients over fewer edges of the graph.
-KEPT = 0.9
-# The largest correction, as a multiple of the peer's own mean gradient. With 2, a correction can at
-# most reverse that gradient.
-CAP = 2.0
 SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
 # A norm is "far above" another norm if it is this many times as large. A guess: healthy norms vary
 # less.
@@ -202,14 +196,8 @@ class ScaffoldRound(Round):
         # The trainer, typed with the methods for corrections.
         self._corrected: CorrectsGradients = algorithm.trainer
         self._in_place = in_place
-        message = algorithm.part(1)
-        self._spans = dict(message.spans())  # the same in all rounds
-        self._weight_count = message.lead  # w, the number of exchanged weights
-        # Where the exchanged values are in a model: first the weights, then the averaged buffers
-        # (such as BatchNorm's statistics). `_weight_ranges` leaves the buffers out.
+        # Where the exchanged values are in a model: first the weights, then the averaged buffers.
         self._ranges = algorithm.exchanged_ranges
-        trained = algorithm.trainer.layout.trained
-        self._weight_ranges = tuple(part for part in self._ranges if part.start < trained)
 
     # Before the exchange.
 
@@ -229,15 +217,15 @@ class ScaffoldRound(Round):
         model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
         if gradient is None:
             # There was no step, or its gradients are not known. Send the model, followed by zeros.
-            count = len(algorithm.scalars) + self._weight_count
+            count = len(algorithm.scalars) + self.weight_count
             return Chain([*model, (count, torch.zeros(()).expand(len(algorithm.x), count))])
         has_tracker = self._keep_gradient(gradient, round)
-        tracker = self.own_tracker()
-        norm = norm_of(tracker[part] for part in pieces(0, self._weight_count))
+        tracker = self._own_tracker()
+        norm = norm_of(tracker[part] for part in pieces(0, self.weight_count))
         log_norm = has_tracker * (norm + TINY).log()
         # A derived class's own scalars come first, and are filled with zeros here.
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
-        return Chain([*model, (len(algorithm.scalars), scalars), (self._weight_count, tracker)])
+        return Chain([*model, (len(algorithm.scalars), scalars), (self.weight_count, tracker)])
 
     def _begin(self, round: int) -> None:
         """Prepare the memory for a new round: drop what is out of date, and copy the weights from
@@ -267,7 +255,7 @@ class ScaffoldRound(Round):
         buffers = self._corrected.correction_buffers()
         buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
         history = self._history()
-        for place in places(self._weight_ranges):
+        for place in places(self.weight_ranges):
             momentum = history["momentum"][:, place.in_message]
             torch.mul(memory["beta"].cpu(), momentum, out=buffers.lookahead[:, place.in_model])
         return buffers
@@ -294,7 +282,7 @@ class ScaffoldRound(Round):
         }
         return has_tracker
 
-    def own_tracker(self) -> Vector:
+    def _own_tracker(self) -> Vector:
         """Return t = d + λc, or zeros for a peer whose gradient is not sound."""
         gradient = self.algorithm.memory["gradient"].cpu()
         correction_factor = KEPT * self.algorithm.memory["has_tracker"].cpu()
@@ -324,19 +312,19 @@ class ScaffoldRound(Round):
         """
         algorithm = self.algorithm
         if {"gradient", "correction"} & algorithm.memory.keys():
-            self.update(MeanOfWhole(mixed, self._spans))
+            self.update(WholePasses(self, mixed))
         else:  # a peer without gradients only averages its model, and needs no further memory
             self._put_model(mixed)
             algorithm.incomplete_rounds = 0
         algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
 
-    def update(self, mean: GroupMean) -> None:
+    def update(self, mean: Passes) -> None:
         """Take the mean weights, and compute the next turn's correction, momentum and scaling."""
         algorithm = self.algorithm
         memory = algorithm.memory
         trainer = algorithm.trainer
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
-        share = mean.read(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
+        share = mean.scalar(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
         mean_tracker, is_plausible = self._store_mean_tracker(mean)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
         has_partner = self._has_partner(mean, mean_gradient, share)
@@ -358,9 +346,10 @@ class ScaffoldRound(Round):
         if not corrects.all():
             mean_tracker.masked_fill_(corrects == 0, 0.0)
         history = self._writable_history()
-        gains = self._update_vectors(
-            history, mean, mean_tracker, share * corrects, is_capped=not is_sgd
+        vectors = Vectors(
+            memory["start"].cpu(), self._gradient(), mean_tracker=mean_tracker, **history
         )
+        gains = mean.update(vectors, share * corrects, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
         is_incomplete = bool(has_tracker[0] > share[0] + SHARE_ERROR)
@@ -372,28 +361,20 @@ class ScaffoldRound(Round):
                 scaling.after(float(verdict.cosine[0]), overlap_share(algorithm.settings))
             )
 
-    def _store_mean_tracker(self, mean: GroupMean) -> tuple[Tensor, Tensor]:
+    def _store_mean_tracker(self, mean: Passes) -> tuple[Tensor, Tensor]:
         """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
         # reads the lookahead before the next `snapshot` has written it again.
         mean_tracker = self._corrected.correction_buffers().lookahead
-
-        def mix_trackers() -> Iterator[Tensor]:
-            for place in places(self._weight_ranges):
-                piece = mean.read(MEAN_GRADIENT, place.in_message)
-                mean_tracker[:, place.in_model] = piece
-                yield piece
-
-        # This fills `mean_tracker` and computes its norm, in one pass.
-        norm = norm_of(mix_trackers())
-        tracker_share = mean.read(HAS_GRADIENT)
+        norm = mean.mix_trackers(mean_tracker)
+        tracker_share = mean.scalar(HAS_GRADIENT)
         # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
         # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
         # taken over the peers that have a tracker.
-        geometric_norm = (mean.read(LOG_NORM) / (tracker_share + TINY)).exp()
+        geometric_norm = (mean.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
         return mean_tracker, norm <= MAX_JUMP * geometric_norm
 
-    def _has_partner(self, mean: GroupMean, mean_gradient: Tensor, share: Tensor) -> Tensor:
+    def _has_partner(self, mean: Passes, mean_gradient: Tensor, share: Tensor) -> Tensor:
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
         if mean.tracker_count is not None:
             return torch.tensor([[mean.tracker_count > 1]])
@@ -403,56 +384,21 @@ class ScaffoldRound(Round):
         return has_partner
 
     @torch.inference_mode()
-    def _update_vectors(
-        self,
-        history: Memory,
-        mean: GroupMean,
-        mean_tracker: Tensor,
-        share: Tensor,
-        *,
-        is_capped: bool,
-    ) -> Gains:
-        """Change the model and the `history` in place. The `mean` reads the model and the memory,
-        so each piece is read before it is written."""
-        start = self.algorithm.memory["start"].cpu()
-        gradients = self._gradient()
-        gains = Gains(self.tensor_sizes, len(start))
-        for place, x in self._weight_pieces(mean):
-            part = place.in_message
-            mixed, own = mean.weights(part, x)
-            history["momentum"][:, part] = mixed - start[:, part]
-            self._keep_mean(part, mixed)
-            x.copy_(own)
-
-            # c ← λc + Wt − share · t, with t as it is in the mean.
-            gradient = gradients[:, part]
-            last = history["correction"][:, part].to(x.dtype)
-            correction = KEPT * last
-            tracker = mean.own_tracker(part)
-            correction.addcmul_(gradient + correction if tracker is None else tracker, -share)
-            correction += mean_tracker[:, place.in_model]
-            gains.add(part, last, correction)
-            history["correction"][:, part] = correction
-            if is_capped:
-                cap = gradient.abs().mul_(CAP)
-                correction.clamp_(-cap, cap)
-            history["capped"][:, place.in_model] = correction
-        return gains
-
-    def _keep_mean(self, part: slice, mixed: Tensor) -> None:
-        """No-op: only a joint model keeps the mean weights beside the peer's own."""
-
-    @torch.inference_mode()
     def _apply_gains(self, capped: Tensor, gains: Gains, has_partner: Tensor) -> None:
         """Multiply each tensor's correction by its gain, or by 0 at a peer that is alone."""
         factors = gains.result(overlap_share(self.algorithm.settings)) * has_partner
-        for place in places(self._weight_ranges):
-            for tensor, values in gains.tensors_in(place.in_message):
-                capped[:, place.in_model][:, values].mul_(factors[:, tensor, None])
+        start = 0
+        for part in self.weight_ranges:
+            of_range = capped[:, part]
+            for tensor, values in gains.tensors_in(shifted(part, start - part.start)):
+                # For one peer, a scalar saves a float32 copy of the tensor.
+                factor = factors[0, tensor] if len(factors) == 1 else factors[:, tensor, None]
+                of_range[:, values].mul_(factor)
+            start += of_range.shape[1]
 
     def _gradient(self) -> Tensor:
         """Return the round's mean gradient d, or a view of zeros if it had none."""
-        zeros = torch.zeros(()).expand(len(self.algorithm.x), self._weight_count)
+        zeros = torch.zeros(()).expand(len(self.algorithm.x), self.weight_count)
         return self.algorithm.memory.get("gradient", zeros).cpu()
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
@@ -465,7 +411,7 @@ class ScaffoldRound(Round):
         """
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
-            is_buffer = part.start >= self._weight_count
+            is_buffer = part.start >= self.weight_count
             # The weights move by share·(received − sent), which keeps the steps taken since. A
             # buffer is averaged with its current value instead, so that a variance stays positive.
             x.add_(share * (read(received, part) - (x if is_buffer else read(sent, part))))
@@ -489,11 +435,11 @@ class ScaffoldRound(Round):
 
     def _weights_in(self, vectors: Tensor) -> Tensor:
         """Return the exchanged weights of [n, …] on the CPU, without a copy if possible."""
-        ranges = self._weight_ranges
+        ranges = self.weight_ranges
         return vectors[:, ranges[0]].cpu() if len(ranges) == 1 else take_to_cpu(vectors, ranges)
 
     def _copy_weights(self) -> Tensor:
-        return take_to_cpu(self.algorithm.x, self._weight_ranges)
+        return take_to_cpu(self.algorithm.x, self.weight_ranges)
 
     def _history(self) -> Memory:
         """Return the tensors of HISTORY, for reading. Before the first exchange, each is a view of
@@ -503,7 +449,7 @@ class ScaffoldRound(Round):
         if "correction" in memory:
             return {name: memory[name].cpu() for name in HISTORY}
         like = self._corrected.correction_buffers().gradient  # gives the dtype and n
-        shape = len(like), self._weight_count
+        shape = len(like), self.weight_count
         return {name: like.new_zeros(()).expand(shape) for name in HISTORY}
 
     def _writable_history(self) -> Memory:
@@ -533,14 +479,6 @@ def _as_tensor(scaling: Scaling) -> Tensor:
     return torch.tensor(
         [[KINDS.index(scaling.kind), scaling.damping, scaling.rate_share, scaling.distance]]
     )
-
-
-def norm_of(parts: Iterable[Tensor]) -> Tensor:
-    """Return each peer's Euclidean norm, [n, 1], from the pieces of the vectors."""
-    with torch.inference_mode():
-        norms = [torch.linalg.vector_norm(piece, dim=1) for piece in parts]
-    norm: Tensor = torch.stack(norms, 1).norm(dim=1, keepdim=True)
-    return norm
 
 
 def sample_of(values: Tensor) -> Tensor:

@@ -47,7 +47,7 @@ class Gains:
     def __init__(self, sizes: Sequence[int], peers: int) -> None:
         self._ends = list(accumulate(sizes))
         # ⟨next, last⟩, ‖next‖² and ‖last‖², [3, n, tensors].
-        self._sums = torch.zeros(3, peers, len(sizes))
+        self.sums = torch.zeros(3, peers, len(sizes))
 
     def tensors_in(self, part: slice) -> Iterator[tuple[int, slice]]:
         """Yield each tensor that has values in a piece, and where these are in the piece."""
@@ -62,7 +62,7 @@ class Gains:
         """Add a piece of both corrections, [n, k]."""
         products = following * last, following.square(), last.square()
         for tensor, values in self.tensors_in(part):
-            self._sums[:, :, tensor] += torch.stack([each[:, values].sum(1) for each in products])
+            self.sums[:, :, tensor] += torch.stack([each[:, values].sum(1) for each in products])
 
     def result(self, overlap_share: float) -> Tensor:
         """Return the gains, [n, tensors].
@@ -70,7 +70,7 @@ class Gains:
         Steps during an exchange begin at an owner's drifted model. Their gradients alternate from
         turn to turn until a correction ends that drift, so the gain is at least their share.
         """
-        agreement = self._sums[0] / self._sums[1:].amax(0)
+        agreement = self.sums[0] / self.sums[1:].amax(0)
         return agreement.nan_to_num(0).relu().square().clamp(min=overlap_share).clamp(max=MAX_GAIN)
 
 

@@ -19,30 +19,31 @@ Rules kept here:
 
 from __future__ import annotations
 
-import zlib
 from collections.abc import Mapping, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 
 import numpy
 import torch
 from torch import Tensor
 
 from learner.aggregation.mean import consensus_distance
-from learner.aggregation.pieces import Computed, Vector, pieces
+from learner.aggregation.pieces import Vector
 from learner.algorithms.base import Algorithm
 from learner.algorithms.joint import START, JointMean, joint_round_of
 from learner.algorithms.scaffold import without
 from learner.exchange.interface import Arrival, Average
-from learner.exchange.mixing import Difference
+from learner.exchange.level_code import Decoded, Read
 from learner.exchange.planned_messages import (
     Mean,
     Message,
     MessageCode,
+    by_block,
     weighted_mean,
     weighted_sum,
 )
-from learner.exchange.sparse_code import Decoded
 from learner.job.forms import ChangesOfJoint
+from learner.kernels.blocks import ZEROS, Block, Floats, as_array
+from learner.kernels.loading import kernels
 from learner.model.fragments import take, take_to_cpu
 from learner.protocol.rounds import Encode
 
@@ -101,7 +102,7 @@ class JointModel:
         self._may_be_shared = isinstance(mean, _JointMean)
         self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
         if isinstance(mean, _JointMean) and mean.is_of_changes:
-            self._algorithm.memory[REMAINDER] = mean.remainder[None]
+            self._algorithm.memory[REMAINDER] = torch.from_numpy(mean.remainder)[None]
 
     @property
     def digest(self) -> str:
@@ -113,10 +114,7 @@ class JointModel:
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
         if start is not self._digested:
-            checksum = 0
-            for part in pieces(0, self._count):
-                checksum = zlib.crc32(self.round.base(part).numpy().data, checksum)
-            self._digest = f"{checksum:08x}"
+            self._digest = self.round.digest()
             self._digested = start
         return self._digest
 
@@ -124,32 +122,40 @@ class JointModel:
         """Encode a message's changes. Return None unless the command names this joint model."""
         if command.form != ChangesOfJoint(self.digest):
             return None
-        sparse = self.code.sparse
-        is_held = ~sparse.bounds(Difference(message, self.start, ())).any(0)
-        bounds = numpy.vstack([sparse.bounds(message), is_held], dtype=numpy.float32)
+        weights = by_block(message)
+        bounds = self._bounds_of(weights)
+        base = self.round.base()
         remainder = self.remainder()
 
-        def change(part: slice) -> Tensor:
-            wanted = _with_remainder(message[part], remainder[part]).sub_(self.round.base(part))
-            return wanted.mul_(sparse.spread(1 - bounds[HELD], part)) if is_held.any() else wanted
+        def change(block: Block) -> Floats:
+            if bounds[HELD, block.tensor]:
+                return ZEROS[: block.size]
+            return kernels.change_of(weights(block), remainder[block.part], base(block))
 
         return self.code.encode(
-            message,
-            Computed(change),
-            command.bits,
-            bounds=bounds.tobytes(),
-            is_last=command.is_last,
+            message, change, command.bits, bounds=bounds.tobytes(), is_last=command.is_last
         )
 
-    @property
-    def start(self) -> Tensor:
-        """The joint weights, float32 [w]."""
-        return self._algorithm.memory[START][0]
+    def _bounds_of(self, weights: Read) -> Floats:
+        """Compute `Message.bounds`."""
+        blocks = self.round.blocks
+        start = self.start
+        bounds = blocks.map(lambda block: kernels.bounds_of(weights(block), start[block.part]))
+        low, _, is_held = blocks.by_tensor(numpy.minimum, bounds).T
+        high = blocks.by_tensor(numpy.maximum, bounds)[:, HIGH]
+        return numpy.array([low, high, is_held], numpy.float32)
 
-    def remainder(self) -> Tensor:
-        """Return what compression has left out of this peer's earlier messages, float32 [w]."""
+    @property
+    def start(self) -> Floats:
+        """The joint weights, [w]."""
+        return as_array(self._algorithm.memory[START])
+
+    def remainder(self) -> Floats:
+        """Return what compression has left out of this peer's earlier messages, [w]."""
         memory = self._algorithm.memory
-        return memory[REMAINDER][0] if REMAINDER in memory else torch.zeros(self._count)
+        if REMAINDER in memory:
+            return as_array(memory[REMAINDER])
+        return numpy.zeros(self._count, numpy.float32)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Describe the weighted mean of all members' messages, in the order of their ids."""
@@ -170,22 +176,23 @@ class JointModel:
         """Return the sender's weights as the message shows them: the base plus the changes, or the
         whole weights.
         """
-        if isinstance(message.weights, Decoded):
-            return Computed(lambda part: self.round.base(part) + message.weights[part])
-        return message.weights
+        if not isinstance(message.weights, Decoded):
+            return message.weights
+        base = self.round.base()
+        return self.round.blocks.vector(lambda block: base(block) + message.changes.values(block))
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
         """The sender's model for `influence`: this peer's new model plus (message − mean)."""
         if not mean.is_of_changes:
-            return message.weights
+            return message.whole
         algorithm = self._algorithm
-        model = take(algorithm.x.cpu(), algorithm.exchanged_ranges)[0]
-        for part in pieces(0, self._count):
-            changes = ((share, term.weights[part]) for share, term in mean.terms)
-            model[part] += message.weights[part] - weighted_sum(changes)
+        model = take(algorithm.x.cpu(), algorithm.exchanged_ranges)[0].numpy()
+        for block in self.round.blocks:
+            changes = ((share, term.changes.values(block)) for share, term in mean.terms)
+            model[block.part] += message.changes.values(block) - weighted_sum(changes, block.size)
         # The buffers, such as BatchNorm statistics, follow the weights. They are the sender's own.
         model[self._count :] = message.exact[: algorithm.fragments.exact]
-        return model
+        return torch.from_numpy(model)
 
 
 class _JointMean(Mean):
@@ -206,41 +213,49 @@ class _JointMean(Mean):
     ) -> None:
         super().__init__(messages, weights, me=me, code=joint.code)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
-        self._joint = joint
         if self.is_of_changes:
             self.remainder = joint.remainder()
-            # [terms, 3, tensors]
-            self._bounds = numpy.array([message.bounds for _, message in self.terms])
+            self._start = joint.start
+            self._base = joint.round.base()
+            bounds = numpy.array([message.bounds for _, message in self.terms])
+            self._low = bounds[:, LOW].min(0)
+            self._high = bounds[:, HIGH].max(0)
+            self._held = (bounds[:, HELD].T > 0).tolist()  # by tensor, then by term
 
-    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
-        """See `GroupMean`. This also updates that piece of the remainder."""
-        if not self.is_of_changes:
-            joint = weighted_mean([(share, message.weights[part]) for share, message in self.terms])
-            return joint, joint
+    def mix(self, block: Block, own: Floats) -> Floats:
+        """See `JointMean`. This also updates that block of the remainder."""
+        if self.is_of_changes:
+            own[:] = self._add_changes(block, own)
+        else:
+            own[:] = weighted_mean(
+                [(share, message.whole[block.part].numpy()) for share, message in self.terms]
+            )
+        return own
 
-        spread = partial(self._code.sparse.spread, part=part)
-        base = self._joint.round.base(part)
-        start = self._joint.start[part]
-        changes = []
-        for (share, message), held in zip(self.terms, self._bounds[:, HELD], strict=True):
-            change = message.change(part, base)
-            if message is self.own:
-                unsent = _with_remainder(own[0], self.remainder[part]).sub_(base).sub_(change)
-                self.remainder[part] = unsent.mul_(spread(1 - held)) if held.any() else unsent
-            if held.any():  # the script has not followed the lookahead there
-                change = torch.where(spread(held) > 0, start - base, change)
-            changes.append((share, change))
-        joint = weighted_sum(changes).add_(base)
+    def _add_changes(self, block: Block, own: Floats) -> Floats:
+        """Return the next joint weights."""
+        base = self._base(block)
+        start = self._start[block.part]
+        remainder = self.remainder[block.part]
+        held = self._held[block.tensor]
+        has_marks = any(message.changes.has_marks(block) for _, message in self.terms)
+        is_zero_at_all = numpy.True_
+        joint = numpy.zeros(block.size, numpy.float32)
+        for (share, message), is_held in zip(self.terms, held, strict=True):
+            # A script that holds a tensor still has not followed the lookahead there.
+            change = start - base if is_held else message.changes.values(block, base)
+            kernels.add_scaled(joint, change, share)
+            if has_marks:
+                is_zero_at_all = is_zero_at_all & (change == -base)
+            if message is self.own and is_held:
+                remainder[:] = 0
+            elif message is self.own:
+                numpy.subtract(kernels.change_of(own, remainder, base), change, out=remainder)
 
         # The sum has errors of compression and of rounding. Restore what holds at all members.
-        if any(message.has_marks for _, message in self.terms):
-            joint.mul_(torch.stack([base + change for _, change in changes]).any(0))
-        if (held_by_all := self._bounds[:, HELD].min(0)).any():
-            joint = torch.where(spread(held_by_all) > 0, start, joint)
-        joint.clamp_(spread(self._bounds[:, LOW].min(0)), spread(self._bounds[:, HIGH].max(0)))
-        return joint, joint
-
-
-def _with_remainder(weights: Tensor, remainder: Tensor) -> Tensor:
-    """Add the remainder, except to zeros, which the script may have pruned."""
-    return torch.addcmul(weights, remainder, weights.sign().abs_())
+        if all(held):
+            return start
+        if has_marks:
+            joint = numpy.where(is_zero_at_all, -base, joint)
+        kernels.add_within(joint, base, self._low[block.tensor], self._high[block.tensor])
+        return joint

@@ -25,23 +25,25 @@ import zlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+import numpy
 import torch
 from torch import Tensor
 
 from learner.aggregation.mean import consensus_distance
-from learner.aggregation.pieces import Computed, Vector, pieces
+from learner.aggregation.pieces import Vector
 from learner.algorithms.joint import JointMean
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.joint_model import JointModel
-from learner.exchange.mixing import Difference
-from learner.exchange.planned_messages import Mean, Message, MessageCode, weighted_mean
+from learner.exchange.level_code import Read
+from learner.exchange.planned_messages import Mean, Message, MessageCode, by_block, weighted_mean
 from learner.job.forms import ChangesOfCopy, Form
+from learner.kernels.blocks import Block, Floats
 from learner.protocol.rounds import Encode
 
 
 @dataclass(frozen=True, slots=True)
 class _Copy:
-    weights: Tensor  # float32 [k]
+    weights: Floats  # [k]
     name: str
 
 
@@ -67,10 +69,13 @@ class NeighbourCopies:
         if (copy := self._find(command.sender, _name_in(command.form))) is None:
             return None
         self._copies[command.sender] = copy
-        change = Difference(message, copy.weights, ())
+        weights = by_block(message)
+
+        def change(block: Block) -> Floats:
+            return weights(block) - copy.weights[block.part]
+
         return self._joint.code.encode(message, change, command.bits)
 
-    @torch.inference_mode()
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Update the copies from a round's messages, and describe their weighted mean. Changes of a
         copy that this peer does not have get no weight."""
@@ -88,9 +93,12 @@ class NeighbourCopies:
 
         def model_of(sender: str) -> Tensor | None:
             buffers = mean.valid[sender].exact[: self._joint.round.algorithm.fragments.exact]
-            return torch.cat([copies[sender].weights, buffers]) if sender in copies else None
+            if sender not in copies:
+                return None
+            return torch.from_numpy(numpy.concatenate([copies[sender].weights, buffers]))
 
-        distance = consensus_distance([copy.weights for copy in copies.values()], self._count)
+        models = [torch.from_numpy(copy.weights) for copy in copies.values()]
+        distance = consensus_distance(models, self._count)
         return Average(mean, mean.shares_of_others, mean.rejected, distance, model_of)
 
     def _find(self, sender: str, name: str) -> _Copy | None:
@@ -101,7 +109,7 @@ class NeighbourCopies:
         if copy is not None and copy.name == name:
             return copy
         if name and name == self._joint.digest:
-            return _Copy(self._to_tensor(Computed(self._joint.round.base)), name)
+            return _Copy(self._copy_of(self._joint.round.base()), name)
         return None
 
     def _updated(self, sent: Arrival, message: Message) -> _Copy | None:
@@ -114,19 +122,20 @@ class NeighbourCopies:
         name = f"{zlib.crc32(sent.payload, zlib.crc32(old_name.encode())):08x}"
         if not old_name:
             self._copies.pop(sent.sender, None)  # to free its memory first
-            return _Copy(self._to_tensor(message.weights), name)
+            return _Copy(self._copy_of(by_block(message.whole)), name)
         if (copy := self._find(sent.sender, old_name)) is None:
             return None
-        for part in pieces(0, self._count):
-            copy.weights[part] += message.change(part, copy.weights[part])
+
+        def add_changes(block: Block) -> None:
+            weights = copy.weights[block.part]
+            weights += message.changes.values(block, weights)
+
+        self._joint.round.blocks.map(add_changes)
         return _Copy(copy.weights, name)
 
-    @torch.inference_mode()
-    def _to_tensor(self, vector: Vector) -> Tensor:
-        """Copy the first k values of a lazy vector, its weights, into a new tensor."""
-        weights = torch.empty(self._count)
-        for part in pieces(0, self._count):
-            weights[part] = vector[part]
+    def _copy_of(self, read: Read) -> Floats:
+        weights = numpy.empty(self._count, numpy.float32)
+        self._joint.round.blocks.map(lambda block: numpy.copyto(weights[block.part], read(block)))
         return weights
 
 
@@ -156,9 +165,10 @@ class _MeanOfCopies(Mean):
             if self.shares[sender]
         ]
 
-    def weights(self, part: slice, own: Tensor) -> tuple[Tensor, Tensor]:
-        """See `GroupMean`. This peer keeps what compression has not sent: how its weights differ
+    def mix(self, block: Block, own: Floats) -> Floats:
+        """See `JointMean`. This peer keeps what compression has not sent: how its weights differ
         from its copy."""
-        models = [(share, model[part]) for share, model in self._models]
+        models = [(share, model[block.part]) for share, model in self._models]
         mean = weighted_mean(models)
-        return mean, mean + (own - models[0][1]) if self.is_own_counted else mean
+        own[:] = mean + (own - models[0][1]) if self.is_own_counted else mean
+        return mean

@@ -30,15 +30,16 @@ import numpy
 import torch
 from torch import Tensor
 
-from learner.aggregation.pieces import Computed, Vector, first_row, shifted
+from learner.aggregation.pieces import Vector, shifted
 from learner.algorithms.joint import JointRound, JointScaffoldRound
-from learner.algorithms.round import SCALAR
 from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival
-from learner.exchange.sparse_code import Coded, Decoded, Floats, Integers, SparseCode
+from learner.exchange.level_code import Coded, Decoded, LevelCode, Read
 from learner.exchange.wire_format import WireFormat
 from learner.job.fields import HAS_GRADIENT, MEAN_GRADIENT, Field
 from learner.job.forms import ChangesOfJoint, Compressed, MixingRow
+from learner.kernels.blocks import ZEROS, Block, Floats
+from learner.kernels.loading import kernels
 from learner.protocol.channel import Buffer
 
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
@@ -57,25 +58,24 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
 class Message:
     """A decoded message."""
 
-    weights: Vector  # a `Decoded` if these are changes; otherwise the weights themselves
-    exact: Tensor  # the buffers and the scalars
-    tracker: Vector | None
+    weights: Decoded | Vector  # changes, or the weights themselves
+    exact: Floats  # the buffers and the scalars
+    tracker: Read | None
     # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
     # and 1 if the turn has left it as it was, or else 0.
     bounds: Floats | None = None
 
     @property
-    def has_marks(self) -> bool:
-        """Whether the message has changes and marks some weights as having become zero."""
-        return isinstance(self.weights, Decoded) and self.weights.has_marks
-
-    def change(self, part: slice, base: Tensor) -> Tensor:
-        """Return what the message adds to the slice `part` of its base, float32 [k]."""
+    def changes(self) -> Decoded:
+        """The weights of a compressed message."""
         assert isinstance(self.weights, Decoded)
-        if not self.has_marks:
-            return self.weights[part]
-        # A marked weight must become zero, so its change is minus the base.
-        return torch.where(self.weights.marks(part), -base, self.weights[part])
+        return self.weights
+
+    @property
+    def whole(self) -> Vector:
+        """The weights of a whole message."""
+        assert not isinstance(self.weights, Decoded)
+        return self.weights
 
 
 class MessageCode:
@@ -85,9 +85,8 @@ class MessageCode:
         algorithm = round.algorithm
         layout = algorithm.part(1)
         weight_count = round.weight_count
-        self.sparse = SparseCode(round.tensor_sizes)  # compresses changes and trackers
+        self._levels = LevelCode(round.blocks)  # compresses changes and trackers
         self._round = round
-        self._spans = dict(layout.spans())
         # Reads whole messages.
         self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
@@ -97,24 +96,16 @@ class MessageCode:
             weight_count, layout.values - weight_count if self._has_trackers else layout.values
         )
 
-    @torch.inference_mode()
     def encode(
         self,
         message: Vector,
-        change: Vector,
+        change: Read,
         bits: float,
         *,
         bounds: bytes = b"",
         is_last: bool = False,
     ) -> bytes:
         """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
-
-        def new_zeros(part: slice, change: Floats) -> Integers:
-            """Return the indices in `part` of the weights that have become zero."""
-            places = numpy.flatnonzero(message[part].numpy() == 0)
-            changed: Integers = places[change[places] != 0]
-            return changed
-
         exact = self._exact_of(message)
         tracker = None
         # A run's last message needs no tracker, because no steps follow it.
@@ -123,10 +114,10 @@ class MessageCode:
             and self.exact_field(exact, HAS_GRADIENT)
             and not is_last
         ):
-            tracker = self.sparse.encode(first_row(self._round.own_tracker()), TRACKER_SHARE * bits)
+            tracker = self._levels.encode(self._round.tracker(), TRACKER_SHARE * bits)
             bits *= 1 - TRACKER_SHARE
-        weights = self.sparse.encode(change, bits, new_zeros)
-        return msgspec.msgpack.encode(Changes(exact.numpy().tobytes(), weights, tracker, bounds))
+        weights = self._levels.encode(change, bits, weights=by_block(message))
+        return msgspec.msgpack.encode(Changes(exact.tobytes(), weights, tracker, bounds))
 
     def read(self, arrival: Arrival) -> Message | None:
         """Decode a message. Return None if it is invalid."""
@@ -136,9 +127,9 @@ class MessageCode:
             arrival.payload, has_bounds=isinstance(arrival.form, ChangesOfJoint)
         )
 
-    def exact_field(self, exact: Tensor, field: Field) -> Tensor:
+    def exact_field(self, exact: Floats, field: Field) -> Floats:
         """Return one field of a message's buffers and scalars."""
-        return exact[shifted(self._spans[field], -self._exact.start)]
+        return exact[shifted(self._round.spans[field], -self._exact.start)]
 
     def _read_whole(self, payload: Buffer) -> Message | None:
         """Decode an uncompressed message. Return None for a wrong size, NaN or infinity."""
@@ -150,8 +141,7 @@ class MessageCode:
         exact = self._exact_of(message)
         if not (self._has_trackers and self.exact_field(exact, HAS_GRADIENT)):
             return Message(message, exact, None)
-        tracker = Computed(lambda part: message[shifted(part, self._exact.stop)])
-        return Message(message, exact, tracker)
+        return Message(message, exact, by_block(message, self._exact.stop))
 
     def _read_changes(self, payload: Buffer, *, has_bounds: bool) -> Message | None:
         """Decode a compressed message. Return None if it is invalid."""
@@ -161,17 +151,19 @@ class MessageCode:
             bounds = None
             if has_bounds:
                 bounds = _floats(changes.bounds, 3 * len(self._round.tensor_sizes)).reshape(3, -1)
-            tracker = None if changes.tracker is None else self.sparse.decode(changes.tracker)
-            weights = self.sparse.decode(changes.weights)
+            tracker = (
+                None if changes.tracker is None else self._levels.decode(changes.tracker).values
+            )
+            weights = self._levels.decode(changes.weights)
         # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
-        return Message(weights, torch.from_numpy(exact), tracker, bounds)
+        return Message(weights, exact, tracker, bounds)
 
-    def _exact_of(self, message: Vector) -> Tensor:
+    def _exact_of(self, message: Vector) -> Floats:
         """Return a copy of a message's buffers and scalars."""
         is_empty = self._exact.start == self._exact.stop
-        return torch.empty(0) if is_empty else message[self._exact].clone()
+        return ZEROS[:0] if is_empty else message[self._exact].numpy().copy()
 
 
 class Mean:
@@ -209,43 +201,47 @@ class Mean:
         ]
         # A peer whose own message does not count has no new steps, and follows the others.
         self.is_own_counted = row.own_weight > 0
-        self._exact = weighted_sum((share, message.exact) for share, message in self.terms)
+        self._exact = weighted_sum(
+            ((share, message.exact) for share, message in self.terms), len(self.own.exact)
+        )
         # The pairs (share, tracker) of the counted messages that have a tracker.
         self._trackers = [
             (share, message.tracker) for share, message in self.terms if message.tracker is not None
         ]
-        self.tracker_count: int | None = len(self._trackers)
+        self.tracker_count = len(self._trackers)
 
-    def read(self, field: Field, part: slice = SCALAR) -> Tensor:
-        """See `GroupMean`. A message without a tracker adds nothing to the mean tracker."""
-        if field == MEAN_GRADIENT:
-            if not self._trackers:
-                return torch.zeros(1, part.stop - part.start)
-            return weighted_sum((share, tracker[part]) for share, tracker in self._trackers)[None]
-        return self._code.exact_field(self._exact, field)[None, part]
+    def exact(self, field: Field) -> Tensor:
+        """See `JointMean`."""
+        return torch.from_numpy(self._code.exact_field(self._exact, field))[None]
 
-    def own_tracker(self, part: slice) -> Tensor | None:
-        """Return the slice `part` of this peer's tracker, as its receivers decode it."""
-        return None if self.own.tracker is None else self.own.tracker[part]
+    def tracker(self, block: Block) -> Floats:
+        """See `JointMean`. A message without a tracker adds nothing."""
+        return weighted_sum(((share, read(block)) for share, read in self._trackers), block.size)
+
+    def own_tracker(self, block: Block) -> Floats | None:
+        """See `JointMean`."""
+        return None if self.own.tracker is None else self.own.tracker(block)
 
 
-def weighted_sum(terms: Iterable[tuple[float, Tensor]]) -> Tensor:
-    """Sum factor · tensor over the terms. Multiplication and addition are separate operations,
-    because only some processors would fuse them, and results would then differ.
-    """
-    (first_share, first), *others = terms
-    total = first * first_share
-    for share, values in others:
-        total.add_(values * share)
+def by_block(vector: Vector, start: int = 0) -> Read:
+    """Return what reads the blocks of the weights that begin at `start` in a vector."""
+    return lambda block: vector[shifted(block.part, start)].numpy()
+
+
+def weighted_sum(terms: Iterable[tuple[float, Floats]], size: int) -> Floats:
+    """Sum share · values over the terms, in their order."""
+    total = numpy.zeros(size, numpy.float32)
+    for share, values in terms:
+        kernels.add_scaled(total, values, share)
     return total
 
 
-def weighted_mean(terms: Sequence[tuple[float, Tensor]]) -> Tensor:
-    """Return the weighted mean, for weights that sum to 1. Where all terms are equal, the result is
+def weighted_mean(terms: Sequence[tuple[float, Floats]]) -> Floats:
+    """Return the weighted mean, for shares that sum to 1. Where all terms are equal, the result is
     exactly their value.
     """
-    first = terms[0][1]
-    return weighted_sum((share, values - first) for share, values in terms).add_(first)
+    (_, first), *others = terms
+    return first + weighted_sum(((share, values - first) for share, values in others), len(first))
 
 
 def _floats(data: bytes, count: int) -> Floats:

@@ -45,6 +45,7 @@ class MemberState:
     wants_copies: bool
     times: Owner = Owner(0.0, 0.0)  # noqa: RUF009 (frozen)
     rates: Mapping[str, float] = field(default_factory=dict)
+    lacks_kernels: bool = False
 
     def copy_of(self, member: str) -> str:
         """Name the kept copy of a member's weights. The joint model stands in for a missing one."""
@@ -65,6 +66,16 @@ class Decision:
     # The peers with which this peer exchanges; None for its neighbours in the job's graph.
     partners: tuple[str, ...] | None = None
     own: MemberState | None = field(default=None, compare=False)  # as the partners know it
+
+    def needs_kernels(self, *, is_with_all: bool) -> bool:
+        """Whether this exchange may be more than plain gossip. A neighbour that plans for itself
+        may send changes of a common first model, unannounced."""
+        may_get_changes = not is_with_all and self.own is not None and bool(self.own.base)
+        return self.form != Whole() or self.keeps_copies or may_get_changes
+
+    def as_plain_gossip(self) -> Decision:
+        """Send and mix only whole messages, but keep the turn that the partners expect."""
+        return Decision(next_turn=self.next_turn, slowest=self.slowest)
 
     def can_mix(self, sender: str, form: Form) -> bool:
         """Whether a partner's message fits this peer's. Whole messages always fit each other, even
@@ -124,7 +135,11 @@ def decide(
         return Decision(next_turn=shortest_turn, partners=())
     states = {member: state for member, state in states.items() if state.round == own.round}
     # Neighbours that plan separately could not agree on a span.
-    workload = replace(workload, can_span=workload.can_span and is_with_all)
+    workload = replace(
+        workload,
+        can_span=workload.can_span and is_with_all,
+        can_compress=not any(state.lacks_kernels for state in states.values()),
+    )
     bits, turn = _plan(job, workload, states, me=me, rounds_left=rounds_left)
     gossip = Decision(next_turn=turn, slowest=_slowest(states), own=own)
     others = {member: state for member, state in states.items() if member != me}
@@ -165,7 +180,9 @@ def _plan(
     if len(members) == 1:
         plan = Plan()
     elif job.plan.is_fixed:
-        plan = Plan((job.plan.bits,) * len(members) if job.plan.bits else ())
+        plan = Plan(
+            (job.plan.bits,) * len(members) if job.plan.bits and workload.can_compress else ()
+        )
         if may_overlap and workload.can_span:
             plan = replace(plan, rounds=job.plan.rounds, overlap=job.plan.overlap)
         elif may_overlap:

@@ -52,6 +52,7 @@ class Workload:
     # False if the clock or the data end a round, which may then have far more than `round_steps`
     # steps.
     counts_steps: bool = True
+    can_compress: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,15 +89,17 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     # How many bits for each weight each owner can send in a second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
     enough_s = ENOUGH_BITS / min(speeds)
+    exchange_s = min(whole_s, work_s + enough_s) if workload.can_compress else whole_s
     rounds = 1
     if workload.can_span:
-        wanted = math.ceil(TURN_EXCHANGES * min(whole_s, work_s + enough_s) / round_s)
+        wanted = math.ceil(TURN_EXCHANGES * exchange_s / round_s)
         rounds = max(1, min(wanted, longest_span(workload.rounds)))
     turn_s = rounds * round_s
     free_s = turn_s * (1 / STEPS_SHARE - 1) - work_s
     steps = rounds * workload.round_steps if workload.counts_steps else math.inf
     transfer_s = _with_minimum_bits(max(free_s, min(enough_s, turn_s)), speeds, steps)
-    if whole_s <= work_s + transfer_s:  # compression would cost more time than it saves
+    saves_time = work_s + transfer_s < whole_s
+    if not (workload.can_compress and saves_time):
         return Plan((), rounds)
     # A fast owner does not send more just because the group waits for a slow owner: the slow
     # owner's connection would have to receive that too.

@@ -52,6 +52,8 @@ from learner.protocol.rounds import (
     Contribution,
     Encode,
     Encoded,
+    KernelsLoaded,
+    LoadKernels,
     LocalDone,
     Meet,
     Met,
@@ -112,6 +114,8 @@ __all__ = [
     "Imported",
     "Judge",
     "Judged",
+    "KernelsLoaded",
+    "LoadKernels",
     "LocalDone",
     "Meet",
     "Merge",
@@ -181,13 +185,14 @@ Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
     | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
-    | CompareRecords | MeanCommand | Encode
+    | CompareRecords | MeanCommand | Encode | LoadKernels
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
+    | KernelsLoaded
 )  # fmt: skip
 Message = Command | Reply
 

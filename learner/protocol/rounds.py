@@ -82,6 +82,16 @@ class LocalDone:
 
 
 @dataclass(frozen=True, slots=True)
+class LoadKernels:
+    """Prepare for compressed messages, apart from all measured work. Answered by KernelsLoaded."""
+
+
+@dataclass(frozen=True, slots=True)
+class KernelsLoaded:
+    """This learner can compress."""
+
+
+@dataclass(frozen=True, slots=True)
 class Encode:
     """Encode the message of a planned round. Answered by Encoded."""
 

@@ -53,6 +53,7 @@ from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.damping import Scaling
 from learner.job.reading import MAX_WHOLE_JOB_BYTES, job_from_json
 from learner.job.settings import Job
+from learner.kernels import loading
 from learner.model import checkpoint
 from learner.model.vector import Layout
 from learner.privacy import budget
@@ -325,6 +326,11 @@ class Session:
             if isinstance(clock, RoundClock):  # a resumed round counts its earlier steps, too
                 reply = dataclasses.replace(reply, steps=self._trainer.steps_done)
         return reply, sent
+
+    def load_kernels(self, command: messages.LoadKernels, payload: Received) -> Answer:
+        """Raises LearnerError (library)."""
+        loading.load()
+        return messages.KernelsLoaded(), NO_PAYLOAD
 
     def encode(self, command: messages.Encode, payload: Received) -> Answer:
         """Encode the round's message as the command asks, in a job that can have a plan."""

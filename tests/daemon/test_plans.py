@@ -10,9 +10,10 @@ import trio
 
 import gossipd
 from daemon.job.exchange import planner
+from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.messages import Announce, Conditions
 from learner.job.reading import job_from_table
-from learner.protocol.messages import Encoded, LocalDone, Mixed, RunLocal, Working
+from learner.protocol.messages import Encoded, LoadKernels, LocalDone, Mixed, RunLocal, Working
 from tests.daemon import unreliable_peers
 from tests.daemon.job.posting.test_notice_transfer import heard, listen
 from tests.daemon.test_slow_lines import Lines
@@ -197,6 +198,7 @@ async def test_quick_lines_and_named_settings_keep_the_exchange(peers, upload_s,
     async with peers() as start:
         await network.train(start)
         assert [owner.plans for owner in network.owners] == [[None] * 4] * 3
+        assert LoadKernels() not in network.owners[0].peer.learners[-1].commands
 
 
 @pytest.mark.quick
@@ -449,3 +451,23 @@ async def test_a_turn_of_several_rounds_is_counted_and_timed_by_rounds(peers):
         assert [note.steps_s for note in notes] == pytest.approx([STEPS * STEP_S] * len(notes))
         for owner in network.owners:
             assert owner.script.seen == [(step // STEPS + 1, step) for step in range(17 * STEPS)]
+
+
+@pytest.mark.parametrize("topology", ["complete", "ring"])
+async def test_beside_an_owner_without_numba_all_send_whole_models(peers, topology):
+    sections = {"plan": {"bits": 3.0}, "gossip": {"topology": topology}}
+    network = Network(lines_of("abc", 0.05), rounds=6, **sections)
+    broken = network.owners[1]
+    connect = broken.on_prepared
+
+    def without_numba(peer):
+        connect(peer)
+        peer.faults[LoadKernels] = LearnerFailed("library", "no numba")
+
+    broken.on_prepared = without_numba
+    async with peers() as start:
+        await network.train(start)
+        for owner in network.owners:
+            assert [(row["mixed"], row.get("plan")) for row in owner.rows[1:]] == [(2, None)] * 5
+            status = await owner.peer.call("train.status")
+            assert "numba, which cannot be loaded at b " in status["time"]["whole_models"]

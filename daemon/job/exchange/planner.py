@@ -31,6 +31,7 @@ from daemon.job.exchange.gathering import CHECK_S, Gathering
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.line_rates import KEPT, LineRates
 from daemon.job.exchange.work_time import WorkTime
+from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.messages import Conditions
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.waiting import MIN_RATE, WaitsForAll
@@ -49,7 +50,16 @@ from learner.job.plans import (
 )
 from learner.job.sections.plan import DAMPING_SINCE, PLANS_SINCE
 from learner.protocol.channel import Buffer
-from learner.protocol.messages import Encode, Encoded, LocalDone, Mixed
+from learner.protocol.messages import (
+    Encode,
+    Encoded,
+    KernelsLoaded,
+    LoadKernels,
+    LocalDone,
+    Mixed,
+    ScriptTold,
+    TellScript,
+)
 from overlay.identity.ids import short
 
 # How long a round waits for the further links that a plan needs.
@@ -115,6 +125,7 @@ class Planner:
         self._whole_work = WorkTime()  # the same time in exchanges with whole messages
         # How long the learner took to encode the last message.
         self._encode_s = 0.0
+        self._has_kernels: bool | None = None  # None until they are first needed
 
     @property
     def lead(self) -> int:
@@ -226,6 +237,8 @@ class Planner:
         self.waited_s = trio.current_time() - began
 
         # Step 3: let the learner encode the message. The form must say what was really encoded.
+        if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
+            decision = decision.as_plain_gossip()
         is_last = self.exchange_round == self._last_round
         me = self._local.overlay.my_id
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, me)
@@ -234,6 +247,18 @@ class Planner:
         self._encode_s = encoded.seconds
         self._base = None  # the mixing will change the joint model
         return message
+
+    async def _load_kernels(self) -> bool:
+        """Return whether the learner can compress. If not, the next conditions say so."""
+        if self._has_kernels is None:
+            try:
+                await self._setup.learner.call(LoadKernels(), KernelsLoaded)
+            except LearnerFailed as error:
+                self._has_kernels = False
+                await self._setup.learner.call(TellScript("say", str(error)), ScriptTold)
+            else:
+                self._has_kernels = True
+        return self._has_kernels
 
     def on_mixed(self, mixed: Mixed) -> None:
         """Keep what the next conditions say about this exchange."""
@@ -325,6 +350,7 @@ class Planner:
             {short(peer): name for peer, name in self._copy_names.items()},
             self.decision.wants_copies,
             self._whole_work.seconds,
+            lacks_kernels=self._has_kernels is False,
         )
         self.send_conditions(self._local.overlay.links)
 
@@ -384,6 +410,9 @@ class Planner:
         me = self._local.overlay.my_id
         notes = {peer: self._conditions_of[peer] for peer in partners if self._exchange_of(peer)}
         notes = {me: self._own_conditions} | notes
+        self._local.progress.time_use.without_kernels = sorted(
+            member for member, note in notes.items() if note.lacks_kernels
+        )
         members = [me, *self._local.overlay.links]
         return decide(
             self._job,
@@ -408,4 +437,5 @@ def _state_in(note: Conditions, members: Collection[str]) -> MemberState:
         note.wants_copies,
         Owner(note.steps_s, note.work_s, whole_work_s=note.whole_work_s),
         {member: note.rates[short(member)] for member in members if short(member) in note.rates},
+        note.lacks_kernels,
     )

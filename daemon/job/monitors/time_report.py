@@ -176,6 +176,12 @@ class TimeReport:
 
     def _upgrade(self) -> str:
         """Name the partners beside which whole models are sent; '' if there are none."""
+        if members := self._use.without_kernels:
+            names = ", ".join(map(self._local.name_of, members))
+            return (
+                f"compression needs numba, which cannot be loaded at {names} (see learner.log"
+                " there); run pip install --upgrade numba, and restart gossipd"
+            )
         overlay = self._local.overlay
         older = [
             peer

@@ -360,6 +360,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `copies`: without a joint model, the names of the model copies that the sender keeps,
       including the copy of its own model.
     - `wants_copies`: whether the sender would send changes to such copies.
+    - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
     """
 
     run: str
@@ -375,6 +376,7 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     copies: dict[str, Annotated[str, msgspec.Meta(max_length=64)]]
     wants_copies: bool
     whole_work_s: float = 0.0
+    lacks_kernels: Annotated[bool, since(DAMPING_SINCE)] = False
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

@@ -16,6 +16,7 @@ from learner.exchange.peer import GossipExchange
 from learner.exchange.planned_messages import Changes
 from learner.job.forms import ChangesOfCopy, ChangesOfJoint, MixingRow, WholeForJoint
 from learner.job.plans import Turn
+from learner.kernels import blocks
 from learner.lab import Conditions, build, run
 from learner.protocol.messages import OfferMerge
 from learner.protocol.rounds import Encode, Mix, RunLocal
@@ -265,3 +266,30 @@ def test_the_last_round_or_the_merge_frees_the_copies(planned, is_last):
     assert bool(exchange.neighbours.names) != is_last
     with exchange.serving(OfferMerge(0)):
         assert not exchange.neighbours.names
+
+
+@pytest.mark.parametrize("topology", GRAPHS)
+def test_any_number_of_threads_gives_the_same_bits(planned, topology, monkeypatch):
+    monkeypatch.setattr(blocks, "BLOCK_VALUES", 256)
+    monkeypatch.setattr(blocks, "CHUNK_VALUES", 512)
+    models = []
+    for threads in 1, 3:
+        peers = build(planned(topology, algorithm={"name": "scaffold"}))
+        with monkeypatch.context() as patch:  # only for the kernels
+            patch.setattr(torch, "get_num_threads", lambda threads=threads: threads)
+            for _ in range(3):
+                peers.step()
+        models.append(peers.x)
+    assert models[0].equal(models[1])
+
+
+def test_the_kernels_and_torch_make_the_same_update_apart_from_compression(planned):
+    memories = []
+    for bits in 0.0, 8.0:
+        peers = build(planned(bits=bits, algorithm={"name": "scaffold"}))
+        for _ in range(4):
+            peers.step()
+        memories.append(peers.groups[0].memory)
+    whole, compressed = memories
+    for name in "correction", "capped", "momentum", "beta":
+        assert (compressed[name][0] - whole[name][0]).norm() < 0.3 * whole[name][0].norm(), name

@@ -1,0 +1,115 @@
+"""The two passes over all weights with which `scaffold` takes in a mean.
+
+`ScaffoldRound.update` decides on the factors between and after the passes. Here they run in torch,
+for whole messages and any number of peers. `learner.algorithms.joint` has them in kernels.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from typing import Protocol
+
+import torch
+from torch import Tensor
+
+from learner.aggregation.pieces import Vector, read, shifted
+from learner.algorithms.round import Round, edit_pieces, places
+from learner.algorithms.scaffold_evidence import Gains
+from learner.job.fields import MEAN_GRADIENT, Field
+
+# λ, the fraction of the correction that is kept from one round to the next. When a peer leaves, the
+# other corrections no longer add up to zero; this error fades in about ten rounds. A smaller λ
+# carries gradients over fewer edges of the graph.
+KEPT = 0.9
+# The largest correction, as a multiple of the peer's own mean gradient. With 2, a correction can at
+# most reverse that gradient.
+CAP = 2.0
+
+
+@dataclass(frozen=True, slots=True)
+class Vectors:
+    """What the second pass works on. The last two are [n, trained], and the others [n, w]."""
+
+    start: Tensor
+    gradient: Tensor
+    correction: Tensor
+    momentum: Tensor
+    capped: Tensor
+    mean_tracker: Tensor
+
+
+class Passes(Protocol):
+    """Takes in the weighted mean of a round's messages."""
+
+    tracker_count: int | None
+    """How many of the messages that count have a tracker; None if only their mean is known."""
+
+    def scalar(self, field: Field) -> Tensor:
+        """Return the mean of a scalar, float32 [n, 1]."""
+
+    def mix_trackers(self, out: Tensor) -> Tensor:
+        """Write the mean tracker Wt to `out`, [n, trained], and return its norm, [n, 1]."""
+
+    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
+        """Mix the model, set the momentum to its move, and compute c ← λc + Wt − share · t, with t
+        as it is in the mean."""
+
+
+class WholePasses:
+    """The `Passes` for a mixed message, [n, m] or [m]."""
+
+    tracker_count: int | None = None
+
+    def __init__(self, round: Round, mixed: Vector) -> None:
+        self._round = round
+        self._mixed = mixed
+
+    def scalar(self, field: Field) -> Tensor:
+        return self._read(field, slice(0, 1))
+
+    def mix_trackers(self, out: Tensor) -> Tensor:
+        def written_pieces() -> Iterator[Tensor]:
+            for place in places(self._round.weight_ranges):
+                piece = self._read(MEAN_GRADIENT, place.in_message)
+                out[:, place.in_model] = piece
+                yield piece
+
+        return norm_of(written_pieces())
+
+    @torch.inference_mode()
+    def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
+        algorithm = self._round.algorithm
+        gains = Gains(self._round.tensor_sizes, len(share))
+        for place, x in edit_pieces(algorithm.trainer, algorithm.exchanged_ranges):
+            part = place.in_message
+            x.copy_(read(self._mixed, part))
+            if part.start >= self._round.weight_count:  # a buffer
+                continue
+            vectors.momentum[:, part] = x - vectors.start[:, part]
+
+            # The mixing has added this peer's rounding error back, so its tracker is exact.
+            gradient = vectors.gradient[:, part]
+            last = vectors.correction[:, part].to(x.dtype)
+            correction = KEPT * last
+            correction.addcmul_(gradient + correction, -share)
+            correction += vectors.mean_tracker[:, place.in_model]
+            gains.add(part, last, correction)
+            vectors.correction[:, part] = correction
+            if is_capped:
+                cap = gradient.abs().mul_(CAP)
+                correction.clamp_(-cap, cap)
+            vectors.capped[:, place.in_model] = correction
+        return gains
+
+    def _read(self, field: Field, part: slice) -> Tensor:
+        values = read(self._mixed, shifted(part, self._round.spans[field].start))
+        return values if values.dim() == 2 else values[None]
+
+
+def norm_of(parts: Iterable[Tensor]) -> Tensor:
+    """Return each peer's Euclidean norm, [n, 1], from the pieces of the vectors."""
+    with torch.inference_mode():
+        norms = [torch.linalg.vector_norm(piece, dim=1) for piece in parts]
+    norm: Tensor = torch.stack(norms, 1).norm(dim=1, keepdim=True)
+    return norm

@@ -1,0 +1,197 @@
+"""Compresses a vector of several tensors to about a given number of bits for each value.
+
+Theory of operation. Each value is quantized: it is rounded to an integer multiple of its tensor's
+*step*, and that integer is its *level*. Most levels are 0, 1 or −1, so each takes two bits, and
+four make a byte, a *quad*. The fourth pattern is an *escape*: that level is the next byte of a
+second stream. zstd's Huffman code shortens both streams. Each tensor's step is the same multiple of
+its mean magnitude, so tensors of any scale get their fair part of the bits. That multiple is chosen
+on a sample, so the size is inexact by about a tenth.
+
+For example, with the step 0.1, the values [0.02, 0.31, 0.1, −0.1] have the levels [0, 3, 1, −1].
+From the lowest bits up, their quad is 00, 10, 01, 11, and the second stream is [3].
+
+Rules kept here:
+- the smallest tensors, such as biases and norms, get the finest step;
+- a level is decoded with its tensor's *unit*, which the sender fits by least squares. So the
+  decoded vector is never further from the true vector than zero is;
+- the change of a weight that has become zero is a *mark*, a level that decodes as minus the base;
+- a stream is decompressed only if it has the length that the model and the quads imply. So a kernel
+  finds all that it reads, and a message takes little more than 1.25 bytes for each value.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from itertools import chain
+
+import msgspec
+import numpy
+import zstandard
+from numpy.typing import NDArray
+
+from learner.kernels.blocks import (
+    BLOCK_VALUES,
+    ZEROS,
+    Block,
+    Blocks,
+    Bytes,
+    Floats,
+    Levels,
+    in_threads,
+)
+from learner.kernels.loading import kernels
+
+Read = Callable[[Block], Floats]
+
+# A magnitude is rounded up from this fraction of a step on. A threshold above one half saves more
+# bits than it adds error. The threshold varies by position, so that some values are sent even if
+# all magnitudes are equal, as after Adam's first step.
+ROUND_UP = numpy.random.default_rng(0).uniform(0.55, 0.65, BLOCK_VALUES).astype(numpy.float32)
+SMALL_SHARE = 0.005  # the smallest tensors, up to this fraction of all values, count as small
+SAMPLE_VALUES = 1 << 14  # the number of values on which the steps are chosen
+MAX_UNIT = 1e30  # so that no sum of decoded values is infinite
+# Apart from runs of zeros, the streams have few repeats, and looking for them costs time.
+FEW_MATCHES = zstandard.ZstdCompressionParameters(
+    strategy=zstandard.STRATEGY_FAST, min_match=7, hash_log=6, window_log=15
+)
+
+
+class Coded(msgspec.Struct, array_like=True, frozen=True):
+    """A compressed vector as it is sent."""
+
+    units: bytes  # float32, for each tensor: the value of level 1
+    chunks: list[tuple[bytes, bytes]]  # zstd frames of the quads, and of the escaped levels
+
+
+@dataclass(frozen=True, slots=True)
+class Decoded:
+    """A checked vector, with the two streams of each block."""
+
+    units: Floats
+    streams: Sequence[tuple[Bytes, Levels]]
+
+    def values(self, block: Block, base: Floats = ZEROS) -> Floats:
+        """Decode a block."""
+        quads, escaped = self.streams[block.index]
+        return kernels.decode(quads, escaped, self.units[block.tensor], base[: block.size])
+
+    def has_marks(self, block: Block) -> bool:
+        """Whether a weight of the block has become zero."""
+        return bool(self.streams[block.index][1].min(initial=0) == kernels.MARK)
+
+
+class LevelCode:
+    """The code for the vectors of one model."""
+
+    def __init__(self, blocks: Blocks) -> None:
+        self._blocks = blocks
+        sizes = blocks.sizes
+        count = sizes.sum()
+        by_size = numpy.argsort(sizes, kind="stable")
+        self._small_tensors = by_size[sizes[by_size].cumsum() <= SMALL_SHARE * count]
+        # The sample is random, because evenly spaced values might hit only some columns of a
+        # matrix.
+        if count <= SAMPLE_VALUES:
+            sampled = numpy.arange(count)
+        else:
+            sampled = numpy.sort(numpy.random.default_rng(0).integers(count, size=SAMPLE_VALUES))
+        self._sampled_tensors = sizes.cumsum().searchsorted(sampled, "right")
+        by_block = numpy.split(sampled, sampled.searchsorted(blocks.starts[1:]))
+        self._sampled = [by_block[block.index] - block.part.start for block in blocks]
+
+    def encode(self, read: Read, bits: float, *, weights: Read | None = None) -> Coded:
+        """Encode a finite vector. If it is a change, the new `weights` decide on its marks."""
+        blocks = self._blocks
+        inverse_steps = (1 / self._choose_steps(read, bits)).astype(numpy.float32)
+        sums = numpy.empty((len(blocks.starts), 2))  # Σ level · value and Σ level²
+
+        def encode_block(block: Block) -> tuple[Bytes, Levels]:
+            values = read(block)
+            levels, products, squares = kernels.quantize(
+                values, weights(block) if weights else values, inverse_steps[block.tensor], ROUND_UP
+            )
+            sums[block.index] = products, squares
+            return kernels.pack(levels)
+
+        def encode_chunk(chunk: Sequence[Block]) -> tuple[bytes, bytes]:
+            quads, escaped = zip(*map(encode_block, chunk), strict=True)
+            compress = zstandard.ZstdCompressor(compression_params=FEW_MATCHES).compress
+            return compress(b"".join(quads)), compress(b"".join(escaped))
+
+        chunks = in_threads(encode_chunk, blocks.chunks)
+        products, squares = blocks.by_tensor(numpy.add, sums).T
+        units = numpy.fmin(products / squares.clip(min=1), MAX_UNIT)
+        return Coded(units.astype("<f4").tobytes(), chunks)
+
+    def decode(self, coded: Coded) -> Decoded:
+        """Check and decompress a vector. Raises ValueError for an invalid one."""
+        blocks = self._blocks
+        units = numpy.frombuffer(coded.units, dtype="<f4")
+        if len(units) != len(blocks.sizes) or len(coded.chunks) != len(blocks.chunks):
+            raise ValueError("the message is of another model")
+        if not (numpy.abs(units) <= numpy.float32(MAX_UNIT)).all():
+            raise ValueError("a unit is out of range")
+        streams = in_threads(_streams_of, blocks.chunks, coded.chunks)
+        return Decoded(units, list(chain.from_iterable(streams)))
+
+    def _choose_steps(self, read: Read, bits: float) -> NDArray[numpy.float64]:
+        """Choose each tensor's step, so that the sample needs `bits` bits for each value."""
+        blocks = self._blocks
+
+        def survey(block: Block) -> tuple[float, float, Floats]:
+            values = read(block)
+            return *kernels.survey(values), values[self._sampled[block.index]]
+
+        sums, largest, samples = zip(*blocks.map(survey), strict=True)
+        sample = numpy.abs(numpy.concatenate(samples))
+        # A small tensor gets the mean 0, so that it always has the finest step: the one with which
+        # its largest value just fits into a level.
+        means = blocks.by_tensor(numpy.add, sums) / blocks.sizes
+        means[self._small_tensors] = 0
+        peaks = blocks.by_tensor(numpy.maximum, largest)
+        finest = numpy.maximum(peaks / kernels.MAX_LEVEL, 1 / MAX_UNIT)
+
+        def steps_at(exponent: float) -> NDArray[numpy.float64]:
+            return numpy.maximum(2**exponent * means, finest)
+
+        # Larger steps need fewer bits. Find the smallest exponent that needs no more than `bits`.
+        low = -8.0
+        high = 16.0
+        while high - low > 0.02:
+            middle = (low + high) / 2
+            if _bits_of(sample / steps_at(middle)[self._sampled_tensors]) > bits:
+                low = middle
+            else:
+                high = middle
+        return steps_at(high)
+
+
+def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
+    """Estimate the bits for each value from a sample of magnitudes, divided by their steps."""
+    counts = numpy.bincount((in_steps + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp))
+    shares = counts[counts > 0] / len(in_steps)
+    sign_bits = 1 - counts[0] / len(in_steps)
+    entropy = float(sign_bits - (shares * numpy.log2(shares)).sum())
+    # zstd needs up to an eighth of a bit more. If nearly all quads are zero, it codes their runs.
+    return min(entropy + 0.125, 1.7 * entropy)
+
+
+def _streams_of(chunk: Sequence[Block], frames: tuple[bytes, bytes]) -> list[tuple[Bytes, Levels]]:
+    """Return the two streams of each block in a chunk. Raises ValueError."""
+    padded = [block.size + -block.size % kernels.WORD_LEVELS for block in chunk]
+    quads = _decompress(frames[0], [count // 4 for count in padded])
+    escaped = _decompress(frames[1], [kernels.count_escapes(part) for part in quads])
+    return list(zip(quads, (part.view(numpy.int8) for part in escaped), strict=True))
+
+
+def _decompress(frame: bytes, sizes: Sequence[int]) -> list[Bytes]:
+    """Decompress a frame into parts of these sizes. Raises ValueError."""
+    try:
+        # zstd writes exactly as much as the frame's header announces, or fails.
+        if zstandard.frame_content_size(frame) != sum(sizes):
+            raise ValueError("a stream has another length")
+        data = numpy.frombuffer(zstandard.decompress(frame), numpy.uint8, sum(sizes))
+    except zstandard.ZstdError as error:
+        raise ValueError(f"a stream is damaged: {error}") from None
+    return numpy.split(data, numpy.cumsum(sizes)[:-1])

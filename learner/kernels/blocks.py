@@ -1,0 +1,111 @@
+"""Cuts a vector into blocks and chunks, and works on them with the learner's threads."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from itertools import accumulate, chain, groupby
+from typing import Any, TypeVar
+
+import numpy
+import torch
+from numpy.typing import NDArray
+from torch import Tensor
+
+from learner.aggregation.pieces import Computed, Vector, shifted
+
+T = TypeVar("T")
+Floats = NDArray[numpy.float32]
+Halves = NDArray[numpy.uint16]  # the bits of bfloat16, which NumPy lacks
+Bytes = NDArray[numpy.uint8]
+Levels = NDArray[numpy.int8]
+
+# Both are part of the protocol.
+BLOCK_VALUES = 1 << 16
+CHUNK_VALUES = 1 << 20
+ZEROS = numpy.zeros(BLOCK_VALUES, numpy.float32)
+ZEROS.flags.writeable = False
+
+
+@dataclass(frozen=True, slots=True)
+class Block:
+    """Where a block is."""
+
+    index: int
+    tensor: int
+    part: slice  # of the vector
+
+    @property
+    def size(self) -> int:
+        """The number of values."""
+        return int(self.part.stop - self.part.start)
+
+
+class Blocks:
+    """The blocks of a vector whose tensors have these sizes, none of them zero."""
+
+    def __init__(self, sizes: Sequence[int]) -> None:
+        self.sizes = numpy.array(sizes)
+        self._blocks: list[Block] = []
+        self._firsts = []  # the index of each tensor's first block
+        for tensor, end in enumerate(accumulate(sizes)):
+            self._firsts.append(len(self._blocks))
+            for start in range(end - sizes[tensor], end, BLOCK_VALUES):
+                part = slice(start, min(end, start + BLOCK_VALUES))
+                self._blocks.append(Block(len(self._blocks), tensor, part))
+        self.starts = numpy.array([block.part.start for block in self])
+        chunks = groupby(self, lambda block: block.part.start // CHUNK_VALUES)
+        self.chunks = [list(blocks) for _, blocks in chunks]
+
+    def __iter__(self) -> Iterator[Block]:
+        return iter(self._blocks)
+
+    def map(self, work: Callable[[Block], T]) -> list[T]:
+        """Return each block's result, in order."""
+        by_chunk = in_threads(lambda chunk: [work(block) for block in chunk], self.chunks)
+        return list(chain.from_iterable(by_chunk))
+
+    def by_tensor(self, operation: numpy.ufunc, results: Any) -> NDArray[numpy.float64]:
+        """Reduce [blocks, …] to [tensors, …]."""
+        return operation.reduceat(numpy.array(results, numpy.float64), self._firsts)
+
+    def views(self, *rows: Tensor) -> list[NDArray[Any]]:
+        """Return each block's view of tensors [1, k] that together make the vector."""
+        views = []
+        start = 0
+        for values in map(as_array, rows):
+            for block in self._overlapping(slice(start, start + len(values))):
+                views.append(values[block.part.start - start : block.part.stop - start])
+            start += len(values)
+        return views
+
+    def vector(self, read: Callable[[Block], Floats]) -> Vector:
+        """Return a vector that computes its blocks on demand."""
+
+        def piece(part: slice) -> Tensor:
+            blocks = self._overlapping(part)
+            values = numpy.concatenate([read(block) for block in blocks])
+            return torch.from_numpy(values[shifted(part, -blocks[0].part.start)])
+
+        return Computed(piece)
+
+    def _overlapping(self, part: slice) -> list[Block]:
+        if part.start == part.stop:
+            return []
+        first, last = self.starts.searchsorted([part.start, part.stop - 1], "right")
+        return self._blocks[first - 1 : last]
+
+
+def as_array(row: Tensor) -> NDArray[Any]:
+    """Return a view of float32 or bfloat16 [1, k] on the CPU, as `Floats` or `Halves`."""
+    return (row.view(torch.uint16) if row.dtype == torch.bfloat16 else row)[0].numpy()
+
+
+def in_threads(work: Callable[..., T], *arguments: Sequence[Any]) -> list[T]:
+    """Like `map`, with as many threads as PyTorch has. None is left when it returns."""
+    threads = min(torch.get_num_threads(), len(arguments[0]))
+    if threads <= 1:
+        return list(map(work, *arguments))
+    with ThreadPoolExecutor(threads) as pool:
+        return list(pool.map(work, *arguments))

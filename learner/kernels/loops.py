@@ -1,0 +1,271 @@
+"""The kernels. All arithmetic is float32, and the arrays of a call belong to the same block.
+
+They share one file with their constants, because numba's cache notices changes of this file only.
+`tests/learner/kernels/reference.py` says the same in NumPy.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy
+from numba.cpython.unsafe.numbers import trailing_zeros
+from numpy import float32, int8, int32, int64, uint8, uint16, uint32, uint64
+
+from learner.kernels.blocks import Bytes, Floats, Halves, Levels
+from learner.kernels.compiling import inner, kernel
+
+FloatsOut = Floats
+HalvesOut = Halves
+
+ZERO = float32(0)
+LANES = 256  # a sum has so many partial sums, whatever the width of the processor's vectors
+
+# The code of `learner.exchange.level_code`.
+MAX_LEVEL = 127
+MARK = -128
+ESCAPE = 2
+WORD_LEVELS = 32  # in the 64 bits that are searched for escapes at once
+
+
+@inner
+def _wide(half: Any) -> Any:
+    """Convert bfloat16 to float32."""
+    return uint32(uint32(half) << uint32(16)).view(float32)
+
+
+@inner
+def _narrow(value: Any) -> Any:
+    """Round float32 to bfloat16, with ties to even."""
+    bits = float32(value).view(uint32)
+    is_odd = bits >> uint32(16) & uint32(1)
+    return uint16(uint32(bits + uint32(0x7FFF) + is_odd) >> uint32(16))
+
+
+@kernel
+def dot(first: Floats, second: Floats) -> float:
+    """Return Σ first · second."""
+    lanes = numpy.zeros(LANES, float32)
+    for start in range(0, len(first), LANES):
+        left = first[start : start + LANES]
+        right = second[start : start + LANES]
+        for i in range(len(left)):
+            lanes[i] += left[i] * right[i]
+    total = 0.0
+    for i in range(LANES):
+        total += lanes[i]
+    return total
+
+
+# Encoding.
+
+
+@kernel
+def survey(values: Floats) -> tuple[float, float]:
+    """Return the sum of the magnitudes, and the largest one."""
+    sums = numpy.zeros(LANES, float32)
+    peaks = numpy.zeros(LANES, float32)
+    for start in range(0, len(values), LANES):
+        row = values[start : start + LANES]
+        for i in range(len(row)):
+            magnitude = abs(row[i])
+            sums[i] += magnitude
+            peaks[i] = magnitude if magnitude > peaks[i] else peaks[i]
+    total = largest = 0.0
+    for i in range(LANES):
+        total += sums[i]
+        largest = max(largest, peaks[i])
+    return total, largest
+
+
+@kernel
+def bounds_of(weights: Floats, start: Floats) -> tuple[float32, float32, bool]:
+    """Return the smallest and the largest weight, and whether all are as in `start`."""
+    lows = numpy.zeros(LANES, float32)
+    highs = numpy.zeros(LANES, float32)
+    for i in range(LANES):
+        lows[i] = highs[i] = weights[0]
+    for first in range(0, len(weights), LANES):
+        row = weights[first : first + LANES]
+        for i in range(len(row)):
+            lows[i] = row[i] if row[i] < lows[i] else lows[i]
+            highs[i] = row[i] if row[i] > highs[i] else highs[i]
+    for i in range(len(weights)):
+        if weights[i] != start[i]:
+            return min(lows), max(highs), False
+    return min(lows), max(highs), True
+
+
+@kernel
+def quantize(
+    values: Floats, weights: Floats, inverse_step: float, round_up: Floats
+) -> tuple[Levels, float, float]:
+    """Return the levels, padded to whole words, with Σ level · value and Σ level². A value other
+    than zero gets a mark if its weight is zero."""
+    levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
+    rounded = numpy.empty(len(values), float32)
+    for i in range(len(values)):
+        level = numpy.floor(abs(values[i]) * inverse_step - round_up[i]) + float32(1)
+        level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
+        level = -level if values[i] < ZERO else level
+        is_marked = (weights[i] == ZERO) & (values[i] != ZERO)
+        rounded[i] = ZERO if is_marked else level
+        levels[i] = int32(float32(MARK) if is_marked else level)
+    return levels, dot(rounded, values), dot(rounded, rounded)
+
+
+@inner
+def _escapes_in(word: Any) -> Any:
+    """Keep the lower bit of each pair of bits that is ESCAPE."""
+    return word >> uint64(1) & ~word & uint64(0x5555555555555555)
+
+
+@kernel
+def count_escapes(quads: Bytes) -> int:
+    """Return how many escaped levels these whole words need."""
+    count = 0
+    for word in quads.view(uint64):
+        escapes = _escapes_in(word)
+        while escapes:
+            escapes &= escapes - uint64(1)
+            count += 1
+    return count
+
+
+@kernel
+def pack(levels: Levels) -> tuple[Bytes, Levels]:
+    """Return the quads and the escaped levels."""
+    pairs = numpy.empty(len(levels), uint8)
+    for i in range(len(levels)):
+        pairs[i] = levels[i] & 3 if uint8(levels[i] + 1) <= 2 else ESCAPE
+    fours = pairs.view(uint32)
+    quads = numpy.empty(len(fours), uint8)
+    for i in range(len(fours)):
+        # The product collects the lowest two bits of four bytes in its highest byte.
+        quads[i] = uint32(fours[i] * uint32(0x01041040)) >> uint32(24)
+    escaped = numpy.empty(count_escapes(quads), int8)
+    count = 0
+    for i, word in enumerate(quads.view(uint64)):
+        escapes = _escapes_in(word)
+        while escapes:
+            escaped[count] = levels[WORD_LEVELS * i + int64(trailing_zeros(escapes)) // 2]
+            escapes &= escapes - uint64(1)
+            count += 1
+    return quads, escaped
+
+
+# Decoding and mixing.
+
+
+@kernel
+def decode(quads: Bytes, escaped: Levels, unit: float, base: Floats) -> Floats:
+    """Return each level times `unit`, and minus the base for a mark. `quads` must cover `base`, and
+    `escaped` must have the length `count_escapes`."""
+    fours = numpy.empty(len(quads), uint32)
+    for i in range(len(quads)):
+        quad = uint32(quads[i])
+        # Move each pair to the top of a byte, so that a shift extends its sign.
+        fours[i] = (quad << 6 | quad << 12 | quad << 18 | quad << 24) & 0xC0C0C0C0
+    levels = fours.view(int8)
+    for i in range(len(levels)):
+        levels[i] >>= 6
+    count = 0
+    for i, word in enumerate(quads.view(uint64)):
+        escapes = _escapes_in(word)
+        while escapes:
+            levels[WORD_LEVELS * i + int64(trailing_zeros(escapes)) // 2] = escaped[count]
+            escapes &= escapes - uint64(1)
+            count += 1
+    values = numpy.empty(len(base), float32)
+    for i in range(len(base)):
+        values[i] = -base[i] if levels[i] == MARK else float32(levels[i]) * unit
+    return values
+
+
+@kernel
+def add_scaled(total: FloatsOut, values: Floats, share: float) -> None:
+    """Add share · values to `total`."""
+    for i in range(len(total)):
+        total[i] += values[i] * share
+
+
+@kernel
+def add_within(total: FloatsOut, base: Floats, low: float, high: float) -> None:
+    """Add `base` to `total`, and clamp the result."""
+    for i in range(len(total)):
+        value = total[i] + base[i]
+        value = low if value < low else value
+        total[i] = high if value > high else value
+
+
+# The joint model and `scaffold`.
+
+
+@kernel
+def base_of(start: Floats, momentum: Halves, beta: float) -> Floats:
+    """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
+    base = numpy.empty(len(start), float32)
+    for i in range(len(start)):
+        base[i] = start[i] + _wide(_narrow(_wide(momentum[i]) * beta))
+    return base
+
+
+@kernel
+def change_of(weights: Floats, remainder: Floats, base: Floats) -> Floats:
+    """Return weights + remainder − base. A zero gets no remainder: it may have been pruned."""
+    change = numpy.empty(len(weights), float32)
+    for i in range(len(weights)):
+        wanted = weights[i] + remainder[i]
+        change[i] = (wanted if weights[i] != ZERO else ZERO) - base[i]
+    return change
+
+
+@kernel
+def tracker_of(gradient: Floats, correction: Halves, kept: float) -> Floats:
+    """Return gradient + kept · correction."""
+    tracker = numpy.empty(len(gradient), float32)
+    for i in range(len(gradient)):
+        tracker[i] = gradient[i] + _wide(correction[i]) * kept
+    return tracker
+
+
+@kernel
+def store(values: Floats, out: HalvesOut) -> None:
+    """Round `values` to bfloat16."""
+    for i in range(len(values)):
+        out[i] = _narrow(values[i])
+
+
+@kernel
+def move(start: FloatsOut, momentum: HalvesOut, mixed: Floats) -> None:
+    """Set `start` to `mixed`, and `momentum` to that move."""
+    for i in range(len(start)):
+        momentum[i] = _narrow(mixed[i] - start[i])
+        start[i] = mixed[i]
+
+
+@kernel
+def correct(
+    correction: HalvesOut,
+    capped: HalvesOut,
+    mean_tracker: Halves,
+    tracker: Floats,
+    gradient: Floats,
+    share: float,
+    kept: float,
+    cap: float,
+) -> tuple[float, float, float]:
+    """Compute c ← kept · c − share · tracker + mean tracker, and limit it to cap · |gradient| in
+    `capped`, unless `cap` is 0. Return ⟨next c, last c⟩, ‖next c‖² and ‖last c‖²."""
+    last = numpy.empty(len(gradient), float32)
+    following = numpy.empty(len(gradient), float32)
+    for i in range(len(gradient)):
+        last[i] = _wide(correction[i])
+        following[i] = last[i] * kept - tracker[i] * share + _wide(mean_tracker[i])
+    for i in range(len(gradient)):
+        value = following[i]
+        correction[i] = _narrow(value)
+        limit = abs(gradient[i]) * cap if cap else abs(value)
+        value = -limit if value < -limit else value
+        capped[i] = _narrow(limit if value > limit else value)
+    return dot(following, last), dot(following, following), dot(last, last)
