@@ -15,12 +15,10 @@ is 0.6 % of a line, and 3 % of a slow one. The table has this figure for each ru
     eight      eight owners                          3 points, or 4 %
     one-slow   four, one line five times slower      4 points
     all-slow   four, all lines five times slower     4 points
-    unscaled   two, 10 million weights, 100 Mbit/s upmemory: 11 models and 350 MB
 
 Time counts from the first step of any owner to the final model. The scripts measure it themselves,
 and gossipd's work in the optimizer's hooks is not part of a step. Shares and scores are those of
-the worst owner. Memory is the peak over an owner's processes, without what the script needed before
-`attach`.
+the worst owner.
 
 The case `four` also runs in two other ways:
 
@@ -53,9 +51,7 @@ from benchmarks.real_lines.runs import (
     CASES,
     FLOWER,
     GOSSIPD,
-    LARGE,
     RELEASE,
-    UNSCALED,
     WAYS,
     Run,
     read_results,
@@ -76,15 +72,13 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
-    scaled = [case for case in CASES if case != UNSCALED]
     add("--data", type=Path, required=True, metavar="DIR")
     add("--cases", nargs="+", choices=CASES, default=list(CASES))
     add("--tasks", nargs="+", choices=MODELS, default=["words", "cnn"])
     add("--ways", nargs="+", choices=WAYS, default=WAYS)
-    add("--beside", nargs="+", choices=scaled, default=["four"], help="cases of the other ways")
+    add("--beside", nargs="+", choices=CASES, default=["four"], help="cases of the other ways")
     add("--no-loopback", action="store_true", help="leave out the reference, and its bounds")
     add("--steps", type=int, default=1000)
-    add("--unscaled-steps", type=int, default=400, metavar="STEPS")
     add("--release-steps", type=int, metavar="STEPS", help=f"fewer steps for {RELEASE}")
     add("--flower-rounds", nargs="+", type=int, default=[10, 20, 50, 100], metavar="STEPS")
     add("--step-ms", type=float, default=100.0)
@@ -96,7 +90,7 @@ def parse(argv: list[str] | None) -> argparse.Namespace:
     given = parser.parse_args(argv)
     if given.release_steps is None:
         given.release_steps = given.steps
-    for steps in (given.steps, given.unscaled_steps, given.release_steps):
+    for steps in (given.steps, given.release_steps):
         if steps <= 0 or steps % ROUND_STEPS:
             parser.error(f"steps must be a positive multiple of {ROUND_STEPS}, not {steps}")
     if given.step_ms <= 0 or min(given.flower_rounds) <= 0:
@@ -115,8 +109,6 @@ def plan(given: argparse.Namespace) -> list[Run]:
     """The runs that the command asks for, each once."""
     runs = []
     for task, case in product(given.tasks, given.cases):
-        if case == UNSCALED:
-            continue
         run = Run(GOSSIPD, case, task, given.steps, given.step_ms, given.seed)
         if not given.no_loopback:
             runs.append(run.reference)
@@ -124,8 +116,6 @@ def plan(given: argparse.Namespace) -> list[Run]:
         if case in given.beside:
             runs.append(replace(run, way=RELEASE, steps=given.release_steps))
             runs += [replace(run, way=FLOWER, round_steps=steps) for steps in given.flower_rounds]
-    if UNSCALED in given.cases:
-        runs.append(Run(GOSSIPD, UNSCALED, LARGE, given.unscaled_steps, given.step_ms, given.seed))
     return [run for run in dict.fromkeys(runs) if run.way in given.ways]
 
 

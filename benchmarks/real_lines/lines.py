@@ -13,12 +13,11 @@ from contextlib import contextmanager
 
 from benchmarks.helpers.namespaces import Host, ip, split_network
 from benchmarks.helpers.routers import run as run_command
-from benchmarks.real_lines.runs import CASES, UNSCALED, Run
+from benchmarks.real_lines.runs import CASES, Run
 from benchmarks.real_lines.tasks import model_bytes
 
 UPLOAD_STEPS = 32
 DOWNLOAD_FACTOR = 4
-UNSCALED_MBIT = 100.0
 MIN_MBIT = 1.0  # of a line that is not slowed down
 
 FRAME_BYTES = 1514
@@ -32,10 +31,7 @@ MIN_QUEUE_FRAMES = 10
 
 def upload_mbit(run: Run) -> list[float]:
     """The rate of each owner's upload."""
-    if run.case == UNSCALED:
-        mbit = UNSCALED_MBIT
-    else:
-        mbit = 8 * model_bytes(run.task) / (UPLOAD_STEPS * run.step_ms * 1000)
+    mbit = 8 * model_bytes(run.task) / (UPLOAD_STEPS * run.step_ms * 1000)
     return [mbit / slowness for slowness in CASES[run.case].slowness]
 
 

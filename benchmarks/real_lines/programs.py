@@ -16,12 +16,11 @@ from typing import Any
 import torch
 
 import gossipd
-from benchmarks.real_lines.runs import FLOWER, LARGE, Run
+from benchmarks.real_lines.runs import FLOWER, Run
 from benchmarks.real_lines.tasks import TASKS, load_weights, script_of, weights_of
 from benchmarks.real_lines.timing import PaddedSteps, Trace
 
 START = f"from {__name__} import main; main()"
-WARM_UP_STEPS = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,20 +39,16 @@ def train_with_gossipd(setup: Setup, owner: int) -> Trace:
     """Train as an ordinary script does. Keep the model whenever the network has changed it."""
     run = setup.run
     script = script_of(run, Path(setup.data), owner)
-    if run.task == LARGE:  # the gradients and the optimizer's state are the script's own memory
-        for _ in range(WARM_UP_STEPS):
-            script.step()
-    trace = Trace(status=Path("/proc/self/status").read_text())
+    trace = Trace()
     steps = PaddedSteps(script, trace, step_s=run.step_ms / 1000)
     peer = gossipd.attach(script.model, script.optimizer, steps=run.steps, samples=script.samples)
     while trace.steps < run.steps and not peer.finished:
         is_mixed = peer.step(loss=steps.step())
-        if is_mixed and run.task != LARGE and not run.is_reference:
+        if is_mixed and not run.is_reference:
             trace.take_snapshot(script.model)
     peer.wait()
     trace.ended_at = time.monotonic()
-    if run.task != LARGE:
-        trace.take_snapshot(script.model)
+    trace.take_snapshot(script.model)
     return trace
 
 

@@ -6,12 +6,10 @@ import math
 from dataclasses import dataclass, replace
 
 from benchmarks.real_lines.lines import upload_mbit
-from benchmarks.real_lines.runs import CASES, FLOWER, GOSSIPD, LARGE, Figures, Results, Run
+from benchmarks.real_lines.runs import CASES, FLOWER, GOSSIPD, Figures, Results, Run
 from benchmarks.real_lines.tasks import TASKS, model_bytes
 
 MAX_TIME_RATIO = 1 / 2
-MAX_MEMORY_MODELS = 11
-MAX_FURTHER_MB = 350
 # Longer steps would make the lines quicker in comparison, and the share in steps too good.
 MAX_STEP_FACTOR = 1.1
 # Final scores of Flower that are so close, in points or in per cent of the loss, count as equal.
@@ -100,12 +98,6 @@ def check(run: Run, results: Results) -> list[Check]:
         gap = behind(run.task, figures.score, results[run.reference].score)
         text = f"{gap:.2f} {_unit(run.task)} behind loopback, at most {bound:g}"
         checks.append(Check(run, text, gap <= bound))
-    if figures.memory_mb:
-        memory_mb = sum(figures.memory_mb.values())
-        bound_mb = MAX_MEMORY_MODELS * model_bytes(run.task) / 1e6 + MAX_FURTHER_MB
-        parts = ", ".join(f"{name} {size:.0f}" for name, size in figures.memory_mb.items())
-        text = f"{memory_mb:.0f} MB beyond the script's own ({parts}), at most {bound_mb:.0f}"
-        checks.append(Check(run, text, memory_mb <= bound_mb))
     if flower := flower_beside(run, results):
         best = best_of(flower)
         ratio, text = _race(figures, best, flower[best])
@@ -166,7 +158,7 @@ def _row(run: Run, results: Results) -> list[str]:
         f"{figures.total_s:.1f}",
         f"{figures.step_ms:.0f}",
         "" if run.is_reference else f"{figures.share:.1%}",
-        "" if is_short or run.task == LARGE else score,
+        "" if is_short else score,
         gap,
         f"{max(figures.messages_mb):.2f}" if figures.messages_mb else "",
         f"{max(figures.line_mb):.2f}" if figures.line_mb else "",

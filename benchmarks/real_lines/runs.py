@@ -14,8 +14,6 @@ GOSSIPD = "gossipd"
 RELEASE = "0.6.0"
 FLOWER = "flower"
 WAYS = (GOSSIPD, RELEASE, FLOWER)
-UNSCALED = "unscaled"
-LARGE = "large"  # the task of the unscaled case
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,7 +32,6 @@ CASES = {
     "eight": Case((1,) * 8, 3.0, 4.0),
     "one-slow": Case((1, 1, 1, 5), 4.0),
     "all-slow": Case((5, 5, 5, 5), 4.0),
-    UNSCALED: Case((1, 1)),
 }
 
 
@@ -94,7 +91,6 @@ class Figures:
     control_kbit: float = 0.0  # a second, since the start of the daemon that sends most
     plans: list[dict[str, int]] = field(default_factory=list)  # each owner's exchanges by plan
     missing: int = 0  # messages without which an owner has ended a round
-    memory_mb: dict[str, float] = field(default_factory=dict)  # by process, at the worst owner
 
     @property
     def has_plan(self) -> bool:

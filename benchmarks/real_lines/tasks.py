@@ -13,12 +13,11 @@ from functools import partial
 from pathlib import Path
 
 from torch import Tensor, nn
-from torch.optim import SGD
 
 from benchmarks.quality import tasks as narrow
-from benchmarks.quality.records import BANK_OWNERS, measurements, pictures
+from benchmarks.quality.records import BANK_OWNERS, pictures
 from benchmarks.quality.tasks import Script
-from benchmarks.real_lines.runs import LARGE, Run
+from benchmarks.real_lines.runs import Run
 
 
 def wide_cnn(norm: Callable[[int], nn.Module] = nn.Identity) -> nn.Module:
@@ -36,17 +35,6 @@ MODELS: dict[str, Callable[[], nn.Module]] = {
 }
 TASKS = {name: replace(narrow.TASKS[name], model=model) for name, model in MODELS.items()}
 TASKS["disjoint"] = replace(TASKS["disjoint"], load=partial(pictures, classes=1, side=28))
-# Ten million weights. Sleep stands in for the GPU, so a step must leave the core free for most of
-# its 100 ms. AdamW alone would take them all.
-TASKS[LARGE] = narrow.Task(
-    measurements,
-    loss=nn.functional.mse_loss,
-    scores_loss=True,
-    model=partial(narrow.mlp, 3162),
-    optimizer=lambda model, rate: SGD(model.parameters(), rate),
-    rate=1e-4,
-    batch=2,
-)
 
 
 def script_of(run: Run, data: Path, owner: int) -> Script:

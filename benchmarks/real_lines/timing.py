@@ -28,7 +28,6 @@ class Trace:
     steps: int = 0
     steps_s: float = 0.0
     snapshots: list[tuple[float, list[Tensor]]] = field(default_factory=list)
-    status: str = ""  # /proc/self/status before `attach`
 
     def take_snapshot(self, model: nn.Module) -> None:
         """Keep a copy of the model, with the time."""

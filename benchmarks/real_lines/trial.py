@@ -5,7 +5,6 @@ Models are scored after all processes have ended, so that this costs no measured
 
 from __future__ import annotations
 
-import contextlib
 import json
 import os
 import subprocess
@@ -18,11 +17,11 @@ from statistics import mean
 from typing import Any
 
 from benchmarks.helpers.namespaces import Host
-from benchmarks.helpers.round_costs import SAMPLE_S, Owner, with_program
+from benchmarks.helpers.round_costs import with_program
 from benchmarks.quality.__main__ import RELEASE_COMMIT, ROOT
 from benchmarks.real_lines.lines import UPLOAD_STEPS, open_lines, upload_mbit, uploaded_mb
 from benchmarks.real_lines.programs import START, Setup
-from benchmarks.real_lines.runs import CASES, FLOWER, LARGE, RELEASE, Figures, Run
+from benchmarks.real_lines.runs import CASES, FLOWER, RELEASE, Figures, Run
 from benchmarks.real_lines.tasks import TASKS, load_weights, script_of
 from benchmarks.real_lines.timing import Trace
 from benchmarks.rounds.flower import OFFLINE
@@ -79,11 +78,7 @@ def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) ->
             prefix.append(f"PYTHONPATH={source}{os.pathsep}{ROOT}")  # ROOT for the benchmark
             setup = Setup(run, str(data), str(folder / f"script{owner}.trace"), owner)
             programs.append(_start(stack, prefix, setup))
-        sampled = []
-        if run.task == LARGE:
-            pairs = zip(peers, programs, strict=True)
-            sampled = [Owner(peer, program.process, program.trace) for peer, program in pairs]
-        _await_end(run, programs, sampled)
+        _await_end(run, programs)
         line_mb = [] if run.is_reference else [uploaded_mb(host) for host in hosts]
         wait_until(
             lambda: all(is_finished(peer.call("train.status")) for peer in peers), JOB_S, "the end"
@@ -95,16 +90,12 @@ def _measure_gossipd(run: Run, data: Path, folder: Path, *, has_curves: bool) ->
     traces = [Trace.read(program.trace) for program in programs]
     if not has_curves:
         traces = [replace(trace, snapshots=trace.snapshots[-1:]) for trace in traces]
-    for each, trace in zip(sampled, traces, strict=False):
-        each.subtract_script(trace.status)
-    peaks_mb = [each.peak_mb for each in sampled]
     return replace(
         _figures(run, data, traces, models=traces, line_mb=line_mb),
         messages_mb=[sum(row.get("bytes_sent") or 0 for row in rows) / 1e6 for rows in histories],
         control_kbit=max(s["traffic"]["control_sent"] / s["uptime_s"] for s in statuses) * 8 / 1000,
         plans=[_count_plans(rows) for rows in histories],
         missing=sum(row.get("missing") or 0 for rows in histories for row in rows),
-        memory_mb=max(peaks_mb, key=lambda peak: sum(peak.values()), default={}),
     )
 
 
@@ -172,7 +163,7 @@ def _measure_flower(run: Run, data: Path, folder: Path) -> Figures:
         for owner, host in enumerate(hosts):
             setup = replace(setup, trace=str(folder / f"client{owner}.trace"), owner=owner)
             clients.append(_start(stack, [*host.prefix, *environment], setup))
-        _await_end(run, [server, *clients], [])
+        _await_end(run, [server, *clients])
         line_mb = [uploaded_mb(host) for host in hosts]
     model = Trace.read(server.trace)
     traces = [replace(Trace.read(client.trace), ended_at=model.ended_at) for client in clients]
@@ -191,21 +182,17 @@ def _start(stack: ExitStack, prefix: Sequence[str], setup: Setup) -> Program:
     return Program(process, trace)
 
 
-def _await_end(run: Run, programs: Sequence[Program], sampled: Sequence[Owner]) -> None:
-    """Wait for all programs, and meanwhile sample the memory of some owners."""
+def _await_end(run: Run, programs: Sequence[Program]) -> None:
+    """Wait for all programs."""
 
     def have_ended() -> bool:
-        for owner in sampled:
-            with contextlib.suppress(OSError):  # a process has just ended
-                owner.sample()
         ended = [program.has_ended() for program in programs]  # each one may raise
         return all(ended)
 
     # Enough for two whole models to each other owner in every ten steps.
     upload_steps = 2 * run.owners * UPLOAD_STEPS * max(CASES[run.case].slowness) / 10
     limit_s = START_S + run.steps * (1 + upload_steps * run.step_ms / 1000)
-    poll_s = SAMPLE_S * len(sampled) or POLL_S
-    wait_until(have_ended, limit_s, "the scripts end", poll_s=poll_s)
+    wait_until(have_ended, limit_s, "the scripts end", poll_s=POLL_S)
 
 
 def _figures(
@@ -216,15 +203,14 @@ def _figures(
         raise PeerFailed(f"the run has ended before owner {idle[0]} took a step")
     began_at = min(trace.first_step_at for trace in traces)
     curves = []
-    if run.task != LARGE:
-        script = script_of(run, data, 0)
-        for trace in models:
-            curve = []
-            for at, weights in trace.snapshots:
-                load_weights(script.model, weights)
-                with torch_threads(1):
-                    curve.append((round(at - began_at, 2), script.score()))
-            curves.append(curve)
+    script = script_of(run, data, 0)
+    for trace in models:
+        curve = []
+        for at, weights in trace.snapshots:
+            load_weights(script.model, weights)
+            with torch_threads(1):
+                curve.append((round(at - began_at, 2), script.score()))
+        curves.append(curve)
     scores = [score for curve in curves if (score := curve[-1][1]) is not None]
     worst = max if TASKS[run.task].scores_loss else min
     return Figures(

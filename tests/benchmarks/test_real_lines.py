@@ -58,7 +58,6 @@ def test_flowers_best_run_is_the_quickest_with_about_its_best_score():
         ({"step_ms": 120.0}, "too busy"),
         ({"curves": [CURVE, [(180.0, 99.0)]]}, "in 0.60 of its time"),
         ({"curves": [[(120.0, 60.0)]]}, "never reaches"),
-        ({"memory_mb": {"learner": 400.0}}, "MB beyond"),
     ],
 )
 def test_each_bound_can_be_missed_alone(change, missed):

@@ -119,6 +119,10 @@ FORMS = [
         "large_model --cases 0.01 --only default --rounds 3 --no-device",
         "algorithm | scaffold…own, MB | # | # | #…finished run, MB | # | # | #",
     ),
+    Form(
+        "real_size --only learner codecs --millions 0.1 --exchanges 1",
+        "in copies: #…beside one: #…2 bits: # copies, # bits",
+    ),
     Form("links --mb 1 --pairs 1 --dials 1", "link_ready_ms: #…tls 1 in # # # #…tcp 1 out # # # #"),
     Form(
         "mnist --data DIR --owners 1 --rounds 1",

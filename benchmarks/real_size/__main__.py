@@ -1,0 +1,119 @@
+"""Measure a compressed exchange at unscaled sizes.
+
+    python -m benchmarks.real_size [--only learner codecs daemons] [--millions 10 25 100]
+
+A *copy* is the CPU time of one copy of the float32 weights, in the same run.
+
+learner  encode, mix and hash at one of four owners with 3 bits, with one thread and with two
+codecs   encode and decode Gaussian values, beside hivemind's 8 bits if that is installed
+daemons  two owners with real daemons, the automatic plan and steps of 0.1 s, in the first exchanges
+         of a run of 10,000 steps. Sleep stands in for the GPU. Needs root, `ip` and `tc`
+
+The first two parts, and the bounds on CPU time and memory, have the middle size. Exit code 1 if a
+bound is missed.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+from functools import partial
+from importlib.util import find_spec
+from statistics import median, median_low
+
+from benchmarks.helpers.processes import machine
+from benchmarks.real_size import arithmetic, daemons
+from cli.local.daemons import interrupt_on_sigterm
+from learner.kernels.loading import load
+
+PARTS = ("learner", "codecs", "daemons")
+
+
+def check(name: str, value: float, bound: float) -> bool:
+    """Print a figure, and return whether it is within its bound."""
+    print(f"{name}: {value:.2f} ({'within' if value <= bound else 'MISSES'} {bound})", flush=True)
+    return value <= bound
+
+
+def report_learner(weights: int, exchanges: int) -> list[bool]:
+    """Print the medians of the learner's times."""
+    results = arithmetic.time_learners(weights, exchanges)
+    copies = median(times.cpu_s for times in results[1]) / arithmetic.copy_s(weights)
+    wall_s = {threads: median(times.wall_s for times in results[threads]) for threads in results}
+    return [
+        check("encode, mix and hash, in copies", copies, 60),
+        check("their time with two threads, beside one", wall_s[2] / wall_s[1], 0.65),
+    ]
+
+
+def report_codecs(weights: int) -> None:
+    """Print each codec's cost and error."""
+    codecs: dict[str, arithmetic.Codec] = {
+        f"gossipd, asked for {bits} bits": partial(arithmetic.our_codec, bits=bits)
+        for bits in (2, 8)
+    }
+    if find_spec("hivemind"):
+        codecs["hivemind"] = arithmetic.hiveminds_codec
+    else:
+        print("hivemind is not installed")
+    for name, codec in codecs.items():
+        cpu_s, bits, error = arithmetic.time_codec(codec, weights)
+        copies = cpu_s / arithmetic.copy_s(weights)
+        print(f"{name}: {copies:.0f} copies, {bits:.2f} bits, error {error:.4f}", flush=True)
+
+
+def report_daemons(sizes: list[int], mbit: float, exchanges: int) -> list[bool]:
+    """Print an exchange of each size."""
+    verdicts = []
+    cpu_per_weight = []
+    for weights in sizes:
+        exchange = daemons.measure(weights, mbit=mbit, exchanges=exchanges)
+        cpu_s = sum(exchange.cpu_s.values())
+        cpu_per_weight.append(cpu_s / weights)
+        share = exchange.steps_s / (exchange.steps_s + exchange.wait_s)
+        by_process = ", ".join(f"{name} {seconds:.2f}" for name, seconds in exchange.cpu_s.items())
+        print(
+            f"{weights / 1e6:g} million: {share:.0%} in steps; a turn {exchange.steps_s:.1f} s, an"
+            f" exchange {exchange.wait_s:.2f} s with {exchange.bits:.1f} bits; {cpu_s:.2f} CPU s"
+            f" ({by_process}); {exchange.memory_mb:.0f} MB",
+            flush=True,
+        )
+        if weights == median_low(sizes):
+            verdicts += [
+                check("a whole exchange, in copies", cpu_s / arithmetic.copy_s(weights), 90),
+                check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 11.5),
+            ]
+    growth = cpu_per_weight[-1] / cpu_per_weight[0]
+    return [*verdicts, check("CPU for each weight, largest beside smallest", growth, 1.3)]
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Run the benchmark. Returns the exit code."""
+    parser = argparse.ArgumentParser(
+        prog="benchmarks.real_size",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    parser.add_argument("--millions", nargs="+", type=float, default=[10, 25, 100])
+    parser.add_argument("--mbit", type=float, default=100.0, help="of each upload")
+    parser.add_argument("--exchanges", type=int, default=6, help="how many are measured")
+    given = parser.parse_args(argv)
+    if min(*given.millions, given.mbit, given.exchanges) <= 0:
+        parser.error("all numbers must be above 0")
+    interrupt_on_sigterm()
+    print(machine(), file=sys.stderr)
+    load()
+    sizes = sorted(round(1e6 * millions) for millions in given.millions)
+    verdicts = []
+    if "learner" in given.only:
+        verdicts += report_learner(median_low(sizes), given.exchanges)
+    if "codecs" in given.only:
+        report_codecs(median_low(sizes))
+    if "daemons" in given.only:
+        verdicts += report_daemons(sizes, given.mbit, given.exchanges)
+    return 0 if all(verdicts) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,88 @@
+"""Runs two owners with the automatic plan, and measures their processes from outside."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean
+
+import numpy
+
+from benchmarks.helpers.round_costs import LIMIT_S, SAMPLE_S, Owner
+from benchmarks.real_lines.lines import open_lines
+from cli.local.daemons import LocalPeer, PeerFailed, end_process, local_peer, wait_until
+
+SCRIPT = Path(__file__).with_name("script.py")
+JOB = {"model": {"name": "script"}, "training": {"min_peers": 2, "rounds": 1000}}
+WARM_UP = 3  # the exchanges in which the plan settles, and memory is first touched
+
+
+@dataclass(frozen=True, slots=True)
+class Exchange:
+    """One owner's mean exchange, with its share of the checkpoints."""
+
+    cpu_s: dict[str, float]  # by process
+    steps_s: float  # of its turn
+    wait_s: float
+    bits: float
+    memory_mb: float  # the peak of the whole run, beyond the script's own
+
+
+def measure(weights: int, *, mbit: float, exchanges: int) -> Exchange:
+    """Return the figures of the owner that needs more CPU time. Raises NoNamespaces, PeerFailed,
+    TimeoutError."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="gossipd-")))
+        hosts, _ = stack.enter_context(open_lines([mbit, mbit]))
+        peers: list[LocalPeer] = []
+        for name, host in zip("ab", hosts, strict=True):
+            flags = ["--listen", f"{host.address}:0"]
+            if peers:
+                flags += ["--join", peers[0].ticket]
+            # Each owner has one of this machine's cores.
+            prefix = [*host.prefix, "env", "GOSSIPD_LEARNER_THREADS=1"]
+            peers.append(stack.enter_context(local_peer(name, folder / name, flags, prefix=prefix)))
+        peers[0].call("job.submit", job=JOB)
+        owners = []
+        for number, peer in enumerate(peers):
+            peer.approve()
+            result = peer.data_dir.with_suffix(".json")
+            command = ["env", f"GOSSIPD_DATA_DIR={peer.data_dir}", sys.executable, "-P"]
+            command += map(str, (SCRIPT, weights, number, WARM_UP + exchanges, result))
+            with result.with_suffix(".log").open("w") as log:
+                script = subprocess.Popen(command, stdout=log, stderr=log)
+            stack.callback(end_process, script)
+            owners.append(Owner(peer, script, result))
+
+        def have_results() -> bool:
+            are_written = all(owner.result.exists() for owner in owners)
+            for owner in owners:
+                if owner.script.poll() is not None:
+                    raise PeerFailed(owner.result.with_suffix(".log").read_text()[-2000:])
+                owner.sample()
+            return are_written
+
+        wait_until(have_results, LIMIT_S, "the exchanges", poll_s=SAMPLE_S * len(owners))
+        return max(map(_exchange_of, owners), key=lambda exchange: sum(exchange.cpu_s.values()))
+
+
+def _exchange_of(owner: Owner) -> Exchange:
+    result = json.loads(owner.result.read_text())
+    owner.subtract_script(result["status"])
+    totals = numpy.array(result["totals"][WARM_UP - 1 :])
+    wall_s, script_s, steps_s = numpy.diff(totals, axis=0).mean(0)
+    cpu_s = {"script": script_s}
+    for name in ("learner", "daemon"):
+        samples = [sample[name] for sample in owner.cpu_s]
+        cpu_s[name] = numpy.diff(numpy.interp(totals[:, 0], owner.clock_s, samples)).mean()
+    history = owner.peer.call("metrics.get", limit=1000)["history"]
+    rows = [row for row in history if "exchange_round" not in row][WARM_UP - 1 :]
+    if not all(row["mixed"] for row in rows):
+        raise PeerFailed("an exchange has not mixed the partner's message")
+    bits = fmean(row["plan"]["bits"] if row.get("plan") else 0 for row in rows)
+    return Exchange(cpu_s, steps_s, wall_s - steps_s, bits, sum(owner.peak_mb.values()))
