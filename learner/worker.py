@@ -39,7 +39,7 @@ EXIT_ORPHANED = 3
 
 
 class _Replaced(BaseException):
-    """Ends a command without a reply, and carries the next one. No handler of errors may catch it."""
+    """Ends a command without a reply, and carries the next one. It is no error."""
 
 
 def main() -> int:

@@ -103,7 +103,7 @@ def our_codec(values: Tensor, bits: float) -> tuple[Tensor, int]:
     """Encode and decode one tensor."""
     blocks = Blocks([len(values)])
     code = LevelCode(blocks)
-    coded = code.encode(by_block(values), bits)
+    coded, _ = code.encode(by_block(values), bits)
     decoded = code.decode(coded)
     arrived = numpy.empty(len(values), numpy.float32)
     blocks.map(lambda block: numpy.copyto(arrived[block.part], decoded.values(block)))

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Protocol, TypeVar
 
@@ -40,7 +41,7 @@ from learner.algorithms.scaffold import (
 from learner.algorithms.scaffold_evidence import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
-from learner.kernels.blocks import Block, Blocks, Floats, Halves, as_array
+from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves, as_array
 from learner.kernels.loading import kernels
 from learner.model.part import BUFFERS
 
@@ -73,6 +74,24 @@ class JointMean(Protocol):
         """Return the mean weights, and overwrite this peer's weights `own` with its next ones."""
 
 
+@dataclass(frozen=True, slots=True)
+class Base:
+    """z + beta · momentum."""
+
+    start: Floats
+    momentum: Halves | None
+    beta: float
+
+    def terms(self, block: Block) -> tuple[Floats, Halves, float]:
+        """Return a block of each field, for a kernel."""
+        momentum = ZEROS.view(numpy.uint16) if self.momentum is None else self.momentum[block.part]
+        return self.start[block.part], momentum, self.beta
+
+    def values(self, block: Block) -> Floats:
+        """Compute a block."""
+        return kernels.base_of(*self.terms(block))
+
+
 class JointRound(Round):
     """The joint rounds of `dpsgd`, for one peer."""
 
@@ -81,14 +100,11 @@ class JointRound(Round):
         """The blocks of the exchanged weights."""
         return Blocks(self.tensor_sizes)
 
-    def base(self) -> Callable[[Block], Floats]:
-        """Return what reads the base, until the joint model changes. The memory must have z."""
+    def base(self) -> Base:
+        """Return the base, until the joint model changes. The memory must have z."""
         memory = self.algorithm.memory
-        start = as_array(memory[START])
-        if not (beta := self._beta):
-            return lambda block: start[block.part]
-        momentum = as_array(memory["momentum"])
-        return lambda block: kernels.base_of(start[block.part], momentum[block.part], beta)
+        momentum = as_array(memory["momentum"]) if self._beta else None
+        return Base(as_array(memory[START]), momentum, self._beta)
 
     def digest(self) -> str:
         """Hash what the base is computed from. This needs no kernel."""

@@ -26,7 +26,7 @@ import numpy
 import torch
 from torch import Tensor
 
-from learner.aggregation.mean import consensus_distance
+from learner.aggregation.mean import BLOCK_VALUES, SAMPLED_VALUES, consensus_distance
 from learner.aggregation.pieces import Vector
 from learner.algorithms.base import Algorithm
 from learner.algorithms.joint import START, JointMean, joint_round_of
@@ -37,7 +37,6 @@ from learner.exchange.planned_messages import (
     Mean,
     Message,
     MessageCode,
-    by_block,
     weighted_mean,
     weighted_sum,
 )
@@ -122,7 +121,7 @@ class JointModel:
         """Encode a message's changes. Return None unless the command names this joint model."""
         if command.form != ChangesOfJoint(self.digest):
             return None
-        weights = by_block(message)
+        weights = self.code.weights_in(message)
         bounds = self._bounds_of(weights)
         base = self.round.base()
         remainder = self.remainder()
@@ -130,10 +129,10 @@ class JointModel:
         def change(block: Block) -> Floats:
             if bounds[HELD, block.tensor]:
                 return ZEROS[: block.size]
-            return kernels.change_of(weights(block), remainder[block.part], base(block))
+            return kernels.change_of(weights(block), remainder[block.part], *base.terms(block))
 
         return self.code.encode(
-            message, change, command.bits, bounds=bounds.tobytes(), is_last=command.is_last
+            message, change, command.bits, bounds=bounds, is_last=command.is_last
         )
 
     def _bounds_of(self, weights: Read) -> Floats:
@@ -160,26 +159,29 @@ class JointModel:
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Describe the weighted mean of all members' messages, in the order of their ids."""
         arrivals = sorted([own, *others], key=lambda arrival: arrival.sender)
-        messages = {arrival.sender: self.code.read(arrival) for arrival in arrivals}
+        messages = {
+            arrival.sender: self.code.read_own(own) if arrival is own else self.code.read(arrival)
+            for arrival in arrivals
+        }
         weights = {arrival.sender: arrival.weight for arrival in arrivals}
         mean = _JointMean(messages, weights, me=own.sender, joint=self)
-        models = [self._model_of(message) for message in mean.valid.values()]
+        samples = [self._sample_of(message) for message in mean.valid.values()]
         return Average(
             mean,
             mean.shares_of_others,
             mean.rejected,
-            consensus_distance(models, self._count),
+            consensus_distance(samples, len(samples[0])),
             lambda sender: self._beside_own_model(mean.valid[sender], mean),
         )
 
-    def _model_of(self, message: Message) -> Vector:
-        """Return the sender's weights as the message shows them: the base plus the changes, or the
-        whole weights.
-        """
+    def _sample_of(self, message: Message) -> Tensor:
+        """Return a sample of the sender's weights, as its message shows them."""
+        blocks = self.round.blocks.sample(SAMPLED_VALUES // BLOCK_VALUES, BLOCK_VALUES)
         if not isinstance(message.weights, Decoded):
-            return message.weights
+            return torch.cat([message.weights[block.part] for block in blocks])
         base = self.round.base()
-        return self.round.blocks.vector(lambda block: base(block) + message.changes.values(block))
+        parts = [base.values(block) + message.changes.values(block) for block in blocks]
+        return torch.from_numpy(numpy.concatenate(parts))
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
         """The sender's model for `influence`: this peer's new model plus (message − mean)."""
@@ -215,47 +217,54 @@ class _JointMean(Mean):
         self.is_of_changes = isinstance(self.own.weights, Decoded)
         if self.is_of_changes:
             self.remainder = joint.remainder()
-            self._start = joint.start
             self._base = joint.round.base()
             bounds = numpy.array([message.bounds for _, message in self.terms])
-            self._low = bounds[:, LOW].min(0)
-            self._high = bounds[:, HIGH].max(0)
+            self._low = bounds[:, LOW].min(0).tolist()
+            self._high = bounds[:, HIGH].max(0).tolist()
             self._held = (bounds[:, HELD].T > 0).tolist()  # by tensor, then by term
 
     def mix(self, block: Block, own: Floats) -> Floats:
         """See `JointMean`. This also updates that block of the remainder."""
         if self.is_of_changes:
-            own[:] = self._add_changes(block, own)
+            self._add_changes(block, own)
         else:
             own[:] = weighted_mean(
                 [(share, message.whole[block.part].numpy()) for share, message in self.terms]
             )
         return own
 
-    def _add_changes(self, block: Block, own: Floats) -> Floats:
-        """Return the next joint weights."""
-        base = self._base(block)
-        start = self._start[block.part]
-        remainder = self.remainder[block.part]
-        held = self._held[block.tensor]
-        has_marks = any(message.changes.has_marks(block) for _, message in self.terms)
-        is_zero_at_all = numpy.True_
-        joint = numpy.zeros(block.size, numpy.float32)
-        for (share, message), is_held in zip(self.terms, held, strict=True):
-            # A script that holds a tensor still has not followed the lookahead there.
-            change = start - base if is_held else message.changes.values(block, base)
-            kernels.add_scaled(joint, change, share)
-            if has_marks:
-                is_zero_at_all = is_zero_at_all & (change == -base)
-            if message is self.own and is_held:
-                remainder[:] = 0
-            elif message is self.own:
-                numpy.subtract(kernels.change_of(own, remainder, base), change, out=remainder)
+    def _add_changes(self, block: Block, weights: Floats) -> None:
+        """Overwrite this peer's weights with the next joint ones."""
+        base = self._base.values(block)
+        start = self._base.start[block.part]
+        terms = list(zip(self.terms, self._held[block.tensor], strict=True))
+        if self.is_own_counted:
+            self._keep_remainder(block, weights, base)
+        if all(is_held for _, is_held in terms):
+            weights[:] = start
+            return
+
+        weights.fill(0)
+        for (share, message), is_held in terms:
+            if is_held:  # the script has not followed the lookahead there
+                kernels.add_scaled(weights, start - base, share)
+            else:
+                message.changes.add_to(weights, block, share, base)
 
         # The sum has errors of compression and of rounding. Restore what holds at all members.
-        if all(held):
-            return start
-        if has_marks:
-            joint = numpy.where(is_zero_at_all, -base, joint)
-        kernels.add_within(joint, base, self._low[block.tensor], self._high[block.tensor])
-        return joint
+        if any(message.changes.has_marks(block) for _, message in self.terms):
+            models = [
+                start if is_held else base + message.changes.values(block, base)
+                for (_, message), is_held in terms
+            ]
+            numpy.copyto(weights, -base, where=~numpy.any(models, axis=0))
+        kernels.add_within(weights, base, self._low[block.tensor], self._high[block.tensor])
+
+    def _keep_remainder(self, block: Block, weights: Floats, base: Floats) -> None:
+        remainder = self.remainder[block.part]
+        assert self.own.bounds is not None
+        if self.own.bounds[HELD, block.tensor]:
+            remainder.fill(0)
+        else:
+            kernels.keep_change(weights, remainder, base)
+            self.own.changes.add_to(remainder, block, -1.0, base)

@@ -21,9 +21,10 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import accumulate, chain, pairwise
 
 import msgspec
 import numpy
@@ -68,17 +69,24 @@ class Coded(msgspec.Struct, array_like=True, frozen=True):
 class Decoded:
     """A checked vector, with the two streams of each block."""
 
-    units: Floats
+    units: Sequence[float]
     streams: Sequence[tuple[Bytes, Levels]]
 
     def values(self, block: Block, base: Floats = ZEROS) -> Floats:
-        """Decode a block."""
+        """Decode a block, or its beginning."""
+        values = numpy.zeros(block.size, numpy.float32)
+        self.add_to(values, block, 1.0, base)
+        return values
+
+    def add_to(self, total: Floats, block: Block, share: float, base: Floats = ZEROS) -> None:
+        """Add `share` times those values to `total`."""
         quads, escaped = self.streams[block.index]
-        return kernels.decode(quads, escaped, self.units[block.tensor], base[: block.size])
+        unit = self.units[block.tensor]
+        kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, base, share)
 
     def has_marks(self, block: Block) -> bool:
         """Whether a weight of the block has become zero."""
-        return bool(self.streams[block.index][1].min(initial=0) == kernels.MARK)
+        return kernels.has_marks(self.streams[block.index][1])
 
 
 class LevelCode:
@@ -100,10 +108,13 @@ class LevelCode:
         by_block = numpy.split(sampled, sampled.searchsorted(blocks.starts[1:]))
         self._sampled = [by_block[block.index] - block.part.start for block in blocks]
 
-    def encode(self, read: Read, bits: float, *, weights: Read | None = None) -> Coded:
-        """Encode a finite vector. If it is a change, the new `weights` decide on its marks."""
+    def encode(
+        self, read: Read, bits: float, *, weights: Read | None = None
+    ) -> tuple[Coded, Decoded]:
+        """Encode a finite vector. If it is a change, the new `weights` decide on its marks. Also
+        return what the receivers will decode."""
         blocks = self._blocks
-        inverse_steps = (1 / self._choose_steps(read, bits)).astype(numpy.float32)
+        inverse_steps = (1 / self._choose_steps(read, bits)).tolist()
         sums = numpy.empty((len(blocks.starts), 2))  # Σ level · value and Σ level²
 
         def encode_block(block: Block) -> tuple[Bytes, Levels]:
@@ -114,15 +125,16 @@ class LevelCode:
             sums[block.index] = products, squares
             return kernels.pack(levels)
 
-        def encode_chunk(chunk: Sequence[Block]) -> tuple[bytes, bytes]:
-            quads, escaped = zip(*map(encode_block, chunk), strict=True)
+        def compress_chunk(chunk: Sequence[Block]) -> tuple[bytes, bytes]:
+            quads, escaped = zip(*(streams[block.index] for block in chunk), strict=True)
             compress = zstandard.ZstdCompressor(compression_params=FEW_MATCHES).compress
             return compress(b"".join(quads)), compress(b"".join(escaped))
 
-        chunks = in_threads(encode_chunk, blocks.chunks)
+        streams = blocks.map(encode_block)
         products, squares = blocks.by_tensor(numpy.add, sums).T
-        units = numpy.fmin(products / squares.clip(min=1), MAX_UNIT)
-        return Coded(units.astype("<f4").tobytes(), chunks)
+        units = numpy.fmin(products / squares.clip(min=1), MAX_UNIT).astype("<f4")
+        coded = Coded(units.tobytes(), in_threads(compress_chunk, blocks.chunks))
+        return coded, Decoded(units.tolist(), streams)
 
     def decode(self, coded: Coded) -> Decoded:
         """Check and decompress a vector. Raises ValueError for an invalid one."""
@@ -133,7 +145,7 @@ class LevelCode:
         if not (numpy.abs(units) <= numpy.float32(MAX_UNIT)).all():
             raise ValueError("a unit is out of range")
         streams = in_threads(_streams_of, blocks.chunks, coded.chunks)
-        return Decoded(units, list(chain.from_iterable(streams)))
+        return Decoded(units.tolist(), list(chain.from_iterable(streams)))
 
     def _choose_steps(self, read: Read, bits: float) -> NDArray[numpy.float64]:
         """Choose each tensor's step, so that the sample needs `bits` bits for each value."""
@@ -177,10 +189,14 @@ def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
     return min(entropy + 0.125, 1.7 * entropy)
 
 
+def _quads_of(block: Block) -> int:
+    """Count a block's quads, which fill whole words."""
+    return math.ceil(block.size / kernels.WORD_LEVELS) * kernels.WORD_LEVELS // 4
+
+
 def _streams_of(chunk: Sequence[Block], frames: tuple[bytes, bytes]) -> list[tuple[Bytes, Levels]]:
     """Return the two streams of each block in a chunk. Raises ValueError."""
-    padded = [block.size + -block.size % kernels.WORD_LEVELS for block in chunk]
-    quads = _decompress(frames[0], [count // 4 for count in padded])
+    quads = _decompress(frames[0], [_quads_of(block) for block in chunk])
     escaped = _decompress(frames[1], [kernels.count_escapes(part) for part in quads])
     return list(zip(quads, (part.view(numpy.int8) for part in escaped), strict=True))
 
@@ -194,4 +210,4 @@ def _decompress(frame: bytes, sizes: Sequence[int]) -> list[Bytes]:
         data = numpy.frombuffer(zstandard.decompress(frame), numpy.uint8, sum(sizes))
     except zstandard.ZstdError as error:
         raise ValueError(f"a stream is damaged: {error}") from None
-    return numpy.split(data, numpy.cumsum(sizes)[:-1])
+    return [data[start:stop] for start, stop in pairwise(accumulate(sizes, initial=0))]

@@ -69,7 +69,7 @@ class NeighbourCopies:
         if (copy := self._find(command.sender, _name_in(command.form))) is None:
             return None
         self._copies[command.sender] = copy
-        weights = by_block(message)
+        weights = self._joint.code.weights_in(message)
 
         def change(block: Block) -> Floats:
             return weights(block) - copy.weights[block.part]
@@ -83,7 +83,8 @@ class NeighbourCopies:
         weights = {}
         copies = {}
         for arrival in (own, *others):
-            message = messages[arrival.sender] = self._joint.code.read(arrival)
+            read = self._joint.code.read_own if arrival is own else self._joint.code.read
+            message = messages[arrival.sender] = read(arrival)
             copy = None if message is None else self._updated(arrival, message)
             weights[arrival.sender] = 0.0 if copy is None else arrival.weight
             if copy is not None:
@@ -109,7 +110,7 @@ class NeighbourCopies:
         if copy is not None and copy.name == name:
             return copy
         if name and name == self._joint.digest:
-            return _Copy(self._copy_of(self._joint.round.base()), name)
+            return _Copy(self._copy_of(self._joint.round.base().values), name)
         return None
 
     def _updated(self, sent: Arrival, message: Message) -> _Copy | None:

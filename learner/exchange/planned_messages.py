@@ -24,6 +24,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import accumulate, pairwise
 
 import msgspec
 import numpy
@@ -60,7 +61,7 @@ class Message:
 
     weights: Decoded | Vector  # changes, or the weights themselves
     exact: Floats  # the buffers and the scalars
-    tracker: Read | None
+    tracker: Decoded | Read | None
     # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
     # and 1 if the turn has left it as it was, or else 0.
     bounds: Floats | None = None
@@ -87,6 +88,7 @@ class MessageCode:
         weight_count = round.weight_count
         self._levels = LevelCode(round.blocks)  # compresses changes and trackers
         self._round = round
+        self._own: Message | None = None  # from `encode` to `read_own`
         # Reads whole messages.
         self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
@@ -102,22 +104,39 @@ class MessageCode:
         change: Read,
         bits: float,
         *,
-        bounds: bytes = b"",
+        bounds: Floats | None = None,
         is_last: bool = False,
     ) -> bytes:
         """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
         exact = self._exact_of(message)
-        tracker = None
+        coded_tracker = tracker = None
         # A run's last message needs no tracker, because no steps follow it.
         if (
             isinstance(self._round, JointScaffoldRound)
             and self.exact_field(exact, HAS_GRADIENT)
             and not is_last
         ):
-            tracker = self._levels.encode(self._round.tracker(), TRACKER_SHARE * bits)
+            coded_tracker, tracker = self._levels.encode(
+                self._round.tracker(), TRACKER_SHARE * bits
+            )
             bits *= 1 - TRACKER_SHARE
-        weights = self._levels.encode(change, bits, weights=by_block(message))
-        return msgspec.msgpack.encode(Changes(exact.tobytes(), weights, tracker, bounds))
+        coded, changes = self._levels.encode(change, bits, weights=self.weights_in(message))
+        bounds_bytes = b"" if bounds is None else bounds.tobytes()
+        self._own = Message(changes, exact, tracker, bounds)
+        return msgspec.msgpack.encode(Changes(exact.tobytes(), coded, coded_tracker, bounds_bytes))
+
+    def weights_in(self, message: Vector) -> Read:
+        """Return what reads the weights of this peer's message, without a copy."""
+        sizes = (part.stop - part.start for part in self._round.weight_ranges)
+        spans = pairwise(accumulate(sizes, initial=0))
+        views = self._round.blocks.views(*(message[start:stop][None] for start, stop in spans))
+        return lambda block: views[block.index]
+
+    def read_own(self, arrival: Arrival) -> Message | None:
+        """Like `read`, for the message that this peer has encoded last."""
+        own = self._own
+        self._own = None
+        return own if own and isinstance(arrival.form, Compressed) else self.read(arrival)
 
     def read(self, arrival: Arrival) -> Message | None:
         """Decode a message. Return None if it is invalid."""
@@ -151,9 +170,7 @@ class MessageCode:
             bounds = None
             if has_bounds:
                 bounds = _floats(changes.bounds, 3 * len(self._round.tensor_sizes)).reshape(3, -1)
-            tracker = (
-                None if changes.tracker is None else self._levels.decode(changes.tracker).values
-            )
+            tracker = None if changes.tracker is None else self._levels.decode(changes.tracker)
             weights = self._levels.decode(changes.weights)
         # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
@@ -216,11 +233,21 @@ class Mean:
 
     def tracker(self, block: Block) -> Floats:
         """See `JointMean`. A message without a tracker adds nothing."""
-        return weighted_sum(((share, read(block)) for share, read in self._trackers), block.size)
+        return _sum_of(self._trackers, block)
 
     def own_tracker(self, block: Block) -> Floats | None:
         """See `JointMean`."""
-        return None if self.own.tracker is None else self.own.tracker(block)
+        return None if self.own.tracker is None else _sum_of([(1.0, self.own.tracker)], block)
+
+
+def _sum_of(trackers: Iterable[tuple[float, Decoded | Read]], block: Block) -> Floats:
+    total = numpy.zeros(block.size, numpy.float32)
+    for share, tracker in trackers:
+        if isinstance(tracker, Decoded):
+            tracker.add_to(total, block, share)
+        else:
+            kernels.add_scaled(total, tracker(block), share)
+    return total
 
 
 def by_block(vector: Vector, start: int = 0) -> Read:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate, chain, groupby
 from typing import Any, TypeVar
 
@@ -13,8 +14,6 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
-from learner.aggregation.pieces import Computed, Vector, shifted
-
 T = TypeVar("T")
 Floats = NDArray[numpy.float32]
 Halves = NDArray[numpy.uint16]  # the bits of bfloat16, which NumPy lacks
@@ -22,7 +21,7 @@ Bytes = NDArray[numpy.uint8]
 Levels = NDArray[numpy.int8]
 
 # Both are part of the protocol.
-BLOCK_VALUES = 1 << 16
+BLOCK_VALUES = 1 << 17
 CHUNK_VALUES = 1 << 20
 ZEROS = numpy.zeros(BLOCK_VALUES, numpy.float32)
 ZEROS.flags.writeable = False
@@ -80,15 +79,18 @@ class Blocks:
             start += len(values)
         return views
 
-    def vector(self, read: Callable[[Block], Floats]) -> Vector:
-        """Return a vector that computes its blocks on demand."""
-
-        def piece(part: slice) -> Tensor:
-            blocks = self._overlapping(part)
-            values = numpy.concatenate([read(block) for block in blocks])
-            return torch.from_numpy(values[shifted(part, -blocks[0].part.start)])
-
-        return Computed(piece)
+    def sample(self, count: int, size: int) -> list[Block]:
+        """Return the first `size` values of `count` evenly spaced blocks, or all blocks of a vector
+        that is no longer than that."""
+        if (values := self.sizes.sum()) <= count * size:
+            return self._blocks
+        indices = self.starts.searchsorted(numpy.arange(count) * values // count, "right") - 1
+        beginnings = []
+        for index, hits in Counter(indices).items():
+            block = self._blocks[index]
+            stop = min(block.part.stop, block.part.start + hits * size)
+            beginnings.append(replace(block, part=slice(block.part.start, stop)))
+        return beginnings
 
     def _overlapping(self, part: slice) -> list[Block]:
         if part.start == part.stop:

@@ -25,7 +25,8 @@ def load() -> Any:
 
 class _OnFirstUse:
     def __getattr__(self, name: str) -> Any:
-        return getattr(load(), name)
+        value = vars(self)[name] = getattr(load(), name)
+        return value
 
 
 if TYPE_CHECKING:

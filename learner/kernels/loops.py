@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy
 from numba.cpython.unsafe.numbers import trailing_zeros
-from numpy import float32, int8, int32, int64, uint8, uint16, uint32, uint64
+from numpy import float32, int8, int32, uint8, uint16, uint32, uint64
 
 from learner.kernels.blocks import Bytes, Floats, Halves, Levels
 from learner.kernels.compiling import inner, kernel
@@ -42,6 +42,15 @@ def _narrow(value: Any) -> Any:
     return uint16(uint32(bits + uint32(0x7FFF) + is_odd) >> uint32(16))
 
 
+@inner
+def _total(lanes: Floats) -> float:
+    """Add up the partial sums, in float64."""
+    total = 0.0
+    for i in range(LANES):
+        total += lanes[i]
+    return total
+
+
 @kernel
 def dot(first: Floats, second: Floats) -> float:
     """Return Σ first · second."""
@@ -51,10 +60,7 @@ def dot(first: Floats, second: Floats) -> float:
         right = second[start : start + LANES]
         for i in range(len(left)):
             lanes[i] += left[i] * right[i]
-    total = 0.0
-    for i in range(LANES):
-        total += lanes[i]
-    return total
+    return _total(lanes)
 
 
 # Encoding.
@@ -71,11 +77,7 @@ def survey(values: Floats) -> tuple[float, float]:
             magnitude = abs(row[i])
             sums[i] += magnitude
             peaks[i] = magnitude if magnitude > peaks[i] else peaks[i]
-    total = largest = 0.0
-    for i in range(LANES):
-        total += sums[i]
-        largest = max(largest, peaks[i])
-    return total, largest
+    return _total(sums), float(max(peaks))
 
 
 @kernel
@@ -103,21 +105,33 @@ def quantize(
     """Return the levels, padded to whole words, with Σ level · value and Σ level². A value other
     than zero gets a mark if its weight is zero."""
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
-    rounded = numpy.empty(len(values), float32)
-    for i in range(len(values)):
-        level = numpy.floor(abs(values[i]) * inverse_step - round_up[i]) + float32(1)
-        level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
-        level = -level if values[i] < ZERO else level
-        is_marked = (weights[i] == ZERO) & (values[i] != ZERO)
-        rounded[i] = ZERO if is_marked else level
-        levels[i] = int32(float32(MARK) if is_marked else level)
-    return levels, dot(rounded, values), dot(rounded, rounded)
+    products = numpy.zeros(LANES, float32)
+    squares = numpy.zeros(LANES, float32)
+    for first in range(0, len(values), LANES):
+        for lane in range(min(LANES, len(values) - first)):
+            i = uint64(first + lane)
+            value = values[i]
+            level = numpy.floor(abs(value) * inverse_step - round_up[i]) + float32(1)
+            level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
+            level = -level if value < ZERO else level
+            is_marked = (weights[i] == ZERO) & (value != ZERO)
+            levels[i] = int32(float32(MARK) if is_marked else level)
+            level = ZERO if is_marked else level
+            products[lane] += level * value
+            squares[lane] += level * level
+    return levels, _total(products), _total(squares)
 
 
 @inner
 def _escapes_in(word: Any) -> Any:
     """Keep the lower bit of each pair of bits that is ESCAPE."""
     return word >> uint64(1) & ~word & uint64(0x5555555555555555)
+
+
+@inner
+def _first_place(escapes: Any, word: int) -> Any:
+    """Return the index of a word's first escaped level. Numba would test a signed one for < 0."""
+    return uint64(WORD_LEVELS * word) + (trailing_zeros(escapes) >> uint64(1))
 
 
 @kernel
@@ -148,7 +162,7 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
     for i, word in enumerate(quads.view(uint64)):
         escapes = _escapes_in(word)
         while escapes:
-            escaped[count] = levels[WORD_LEVELS * i + int64(trailing_zeros(escapes)) // 2]
+            escaped[uint64(count)] = levels[_first_place(escapes, i)]
             escapes &= escapes - uint64(1)
             count += 1
     return quads, escaped
@@ -158,9 +172,20 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
 
 
 @kernel
-def decode(quads: Bytes, escaped: Levels, unit: float, base: Floats) -> Floats:
-    """Return each level times `unit`, and minus the base for a mark. `quads` must cover `base`, and
-    `escaped` must have the length `count_escapes`."""
+def has_marks(escaped: Levels) -> bool:
+    """Whether a level is MARK."""
+    is_found = False
+    for i in range(len(escaped)):
+        is_found |= escaped[i] == MARK
+    return is_found
+
+
+@kernel
+def add_decoded(
+    total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, base: Floats, share: float
+) -> None:
+    """Add share · level · unit to `total`, and −share · base for a mark. `quads` must cover
+    `total`, and `escaped` must have at least the length `count_escapes`."""
     fours = numpy.empty(len(quads), uint32)
     for i in range(len(quads)):
         quad = uint32(quads[i])
@@ -169,17 +194,20 @@ def decode(quads: Bytes, escaped: Levels, unit: float, base: Floats) -> Floats:
     levels = fours.view(int8)
     for i in range(len(levels)):
         levels[i] >>= 6
+    words = quads.view(uint64)
     count = 0
-    for i, word in enumerate(quads.view(uint64)):
-        escapes = _escapes_in(word)
+    for i in range(len(words)):
+        escapes = _escapes_in(words[i])
         while escapes:
-            levels[WORD_LEVELS * i + int64(trailing_zeros(escapes)) // 2] = escaped[count]
+            levels[_first_place(escapes, i)] = escaped[uint64(count)]
             escapes &= escapes - uint64(1)
             count += 1
-    values = numpy.empty(len(base), float32)
-    for i in range(len(base)):
-        values[i] = -base[i] if levels[i] == MARK else float32(levels[i]) * unit
-    return values
+    if has_marks(escaped):
+        for i in range(len(total)):
+            total[i] += (-base[i] if levels[i] == MARK else float32(levels[i]) * unit) * share
+    else:
+        for i in range(len(total)):
+            total[i] += float32(levels[i]) * unit * share
 
 
 @kernel
@@ -201,23 +229,43 @@ def add_within(total: FloatsOut, base: Floats, low: float, high: float) -> None:
 # The joint model and `scaffold`.
 
 
+@inner
+def _base(start: Any, momentum: Any, beta: float) -> Any:
+    """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
+    return start + _wide(_narrow(_wide(momentum) * beta))
+
+
+@inner
+def _change(weight: Any, remainder: Any, base: Any) -> Any:
+    """Return weight + remainder − base. A zero gets no remainder: it may have been pruned."""
+    return (weight + remainder if weight != ZERO else ZERO) - base
+
+
 @kernel
 def base_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
+    """Return the base."""
     base = numpy.empty(len(start), float32)
     for i in range(len(start)):
-        base[i] = start[i] + _wide(_narrow(_wide(momentum[i]) * beta))
+        base[i] = _base(start[i], momentum[i], beta)
     return base
 
 
 @kernel
-def change_of(weights: Floats, remainder: Floats, base: Floats) -> Floats:
-    """Return weights + remainder − base. A zero gets no remainder: it may have been pruned."""
+def change_of(
+    weights: Floats, remainder: Floats, start: Floats, momentum: Halves, beta: float
+) -> Floats:
+    """Return the change that is to be sent."""
     change = numpy.empty(len(weights), float32)
     for i in range(len(weights)):
-        wanted = weights[i] + remainder[i]
-        change[i] = (wanted if weights[i] != ZERO else ZERO) - base[i]
+        change[i] = _change(weights[i], remainder[i], _base(start[i], momentum[i], beta))
     return change
+
+
+@kernel
+def keep_change(weights: Floats, remainder: FloatsOut, base: Floats) -> None:
+    """Overwrite the remainder with that change."""
+    for i in range(len(weights)):
+        remainder[i] = _change(weights[i], remainder[i], base[i])
 
 
 @kernel
@@ -257,15 +305,19 @@ def correct(
 ) -> tuple[float, float, float]:
     """Compute c ← kept · c − share · tracker + mean tracker, and limit it to cap · |gradient| in
     `capped`, unless `cap` is 0. Return ⟨next c, last c⟩, ‖next c‖² and ‖last c‖²."""
-    last = numpy.empty(len(gradient), float32)
-    following = numpy.empty(len(gradient), float32)
-    for i in range(len(gradient)):
-        last[i] = _wide(correction[i])
-        following[i] = last[i] * kept - tracker[i] * share + _wide(mean_tracker[i])
-    for i in range(len(gradient)):
-        value = following[i]
-        correction[i] = _narrow(value)
-        limit = abs(gradient[i]) * cap if cap else abs(value)
-        value = -limit if value < -limit else value
-        capped[i] = _narrow(limit if value > limit else value)
-    return dot(following, last), dot(following, following), dot(last, last)
+    products = numpy.zeros(LANES, float32)
+    squares = numpy.zeros(LANES, float32)
+    last_squares = numpy.zeros(LANES, float32)
+    for first in range(0, len(gradient), LANES):
+        for lane in range(min(LANES, len(gradient) - first)):
+            i = uint64(first + lane)
+            last = _wide(correction[i])
+            value = last * kept - tracker[i] * share + _wide(mean_tracker[i])
+            products[lane] += value * last
+            squares[lane] += value * value
+            last_squares[lane] += last * last
+            correction[i] = _narrow(value)
+            limit = abs(gradient[i]) * cap if cap else abs(value)
+            value = -limit if value < -limit else value
+            capped[i] = _narrow(limit if value > limit else value)
+    return _total(products), _total(squares), _total(last_squares)

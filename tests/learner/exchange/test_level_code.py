@@ -6,7 +6,7 @@ import pytest
 import torch
 import zstandard
 
-from learner.aggregation.pieces import PIECE_VALUES, dense
+from learner.aggregation.pieces import PIECE_VALUES
 from learner.exchange.level_code import Coded, LevelCode
 from learner.exchange.planned_messages import by_block
 from learner.kernels.blocks import Blocks
@@ -22,8 +22,8 @@ def sent(values, bits, sizes=SIZES):
     """Return what arrives, and the bits a value that it took."""
     blocks = Blocks(sizes)
     code = LevelCode(blocks)
-    coded = code.encode(by_block(values), bits)
-    arrived = dense(blocks.vector(code.decode(coded).values), len(values))
+    coded, _ = code.encode(by_block(values), bits)
+    arrived = torch.from_numpy(np.concatenate(blocks.map(code.decode(coded).values)))
     return arrived, 8 * len(msgspec.msgpack.encode(coded)) / len(values)
 
 
@@ -37,7 +37,7 @@ def test_the_size_is_as_asked_and_the_error_near_the_least_possible(bits):
     arrived, taken = sent(values, bits)
     assert taken == pytest.approx(bits, rel=0.12)
     # No code has a smaller error than 2**-bits for Gaussian values (Shannon).
-    assert 2**-taken < error(arrived, values) < 2 ** -(0.55 * taken)
+    assert 2**-taken < error(arrived, values) < 2 ** -(0.65 * (taken - 0.15))
 
 
 def test_each_tensor_gets_its_share_whatever_its_scale_and_small_ones_are_fine():
@@ -71,7 +71,7 @@ def test_a_weight_that_has_become_zero_arrives_as_zero():
     weights[[7, 999]] = 0
     (block,) = blocks = Blocks([1000])
     code = LevelCode(blocks)
-    decoded = code.decode(code.encode(by_block(weights - base), 2, weights=by_block(weights)))
+    decoded = code.decode(code.encode(by_block(weights - base), 2, weights=by_block(weights))[0])
     arrived = base.numpy() + decoded.values(block, base.numpy())
     assert decoded.has_marks(block)
     assert np.flatnonzero(arrived == 0).tolist() == [7, 999]
@@ -127,7 +127,7 @@ def fuzz(trials):
     random = np.random.default_rng(0)
     blocks = Blocks([1, 700, 33])
     code = LevelCode(blocks)
-    coded = code.encode(by_block(noise(734)), 3)
+    coded, _ = code.encode(by_block(noise(734)), 3)
 
     def damaged(data):
         at = random.integers(len(data))

@@ -41,11 +41,11 @@ def pack(levels):
     return (pairs << [0, 2, 4, 6]).sum(1).astype("u1"), levels[is_escaped]
 
 
-def decode(quads, escaped, unit, base):
+def add_decoded(out, quads, escaped, unit, base, share):
     levels = F([0, 1, 2, -1])[quads[:, None] >> [0, 2, 4, 6] & 3].ravel()
     levels[levels == 2] = escaped
     levels = levels[: len(base)]
-    return np.where(levels == -128, -base, levels * unit)
+    out += np.where(levels == -128, -base, levels * unit) * share
 
 
 def add_scaled(out, values, share):
@@ -60,8 +60,12 @@ def base_of(start, momentum, beta):
     return start + wide(narrow(wide(momentum) * beta))
 
 
-def change_of(weights, remainder, base):
-    return weights + remainder * (weights != 0) - base
+def change_of(weights, remainder, *terms):
+    return weights + remainder * (weights != 0) - base_of(*terms)
+
+
+def keep_change(weights, remainder, base):
+    remainder[:] = weights + remainder * (weights != 0) - base
 
 
 def tracker_of(gradient, correction, kept):

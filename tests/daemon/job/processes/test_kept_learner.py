@@ -25,7 +25,6 @@ async def test_runs_that_are_replaced_while_it_starts_or_waits_share_one_learner
     folder = tmp_path_factory.mktemp("k")
     board = SimpleNamespace(posted=SimpleNamespace(run="3", job=job_of(3)))
     pids = set()
-    rounds = []
 
     def configure(run):
         return Configure(
@@ -44,7 +43,6 @@ async def test_runs_that_are_replaced_while_it_starts_or_waits_share_one_learner
 
     def script():
         peer = gossipd.attach({"w": np.ones(2, np.float32)}, data_dir=folder)
-        rounds.append(peer.rounds)
         peer.close()
 
     async def cancel(working):
@@ -69,7 +67,7 @@ async def test_runs_that_are_replaced_while_it_starts_or_waits_share_one_learner
                     await learner.call(configure(run), Configured, between=cancel)
         async with keeper.lend("3", job_of(3), None) as learner, trio.open_nursery() as scripts:
             scripts.start_soon(run_script)
-            await learner.call(configure(3), Configured, between=let_script_start)
+            ready, _ = await learner.call(configure(3), Configured, between=let_script_start)
             await learner.call(TellScript("finish", "done"), ScriptTold)
-        assert (pids, rounds) == ({learner.pid}, [3])
+        assert (pids, ready.dimension) == ({learner.pid}, 2)
         assert not keeper.has_learner
