@@ -75,7 +75,7 @@ def report_daemons(sizes: list[int], mbit: float, exchanges: int) -> list[bool]:
         print(
             f"{weights / 1e6:g} million: {share:.0%} in steps; a turn {exchange.steps_s:.1f} s, an"
             f" exchange {exchange.wait_s:.2f} s with {exchange.bits:.1f} bits; {cpu_s:.2f} CPU s"
-            f" ({by_process}); {exchange.memory_mb:.0f} MB",
+            f" ({by_process}); {exchange.memory_mb:.0f} MB; {exchange.checkpoints} checkpoints",
             flush=True,
         )
         if weights == median_low(sizes):
@@ -83,6 +83,8 @@ def report_daemons(sizes: list[int], mbit: float, exchanges: int) -> list[bool]:
                 check("a whole exchange, in copies", cpu_s / arithmetic.copy_s(weights), 90),
                 check("extra memory, in weights", exchange.memory_mb * 1e6 / 4 / weights, 11.5),
             ]
+    if len(sizes) == 1:
+        return verdicts
     growth = cpu_per_weight[-1] / cpu_per_weight[0]
     return [*verdicts, check("CPU for each weight, largest beside smallest", growth, 1.3)]
 

@@ -74,9 +74,9 @@ def time_learners(weights: int, exchanges: int) -> dict[int, list[Times]]:
     assert isinstance(simulation, RealExchanges)
     algorithms = simulation.groups
     peers = {name: GossipExchange(algorithms[part], part=part) for part, name in enumerate(OWNERS)}
-    threads = dict(zip(OWNERS, (1, 2, 1, 2), strict=True))
     results: dict[int, list[Times]] = {1: [], 2: []}
     for round in range(1, exchanges + 2):
+        threads = {name: 1 + (round + part) % 2 for part, name in enumerate(OWNERS)}
         times = {name: Times() for name in OWNERS}
         messages = {}
         for algorithm, (name, peer) in zip(algorithms, peers.items(), strict=True):

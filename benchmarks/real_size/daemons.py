@@ -6,6 +6,8 @@ import json
 import subprocess
 import sys
 import tempfile
+import time
+from collections.abc import Iterable
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,12 +26,13 @@ WARM_UP = 3  # the exchanges in which the plan settles, and memory is first touc
 
 @dataclass(frozen=True, slots=True)
 class Exchange:
-    """One owner's mean exchange, with its share of the checkpoints."""
+    """One owner's mean exchange, with the checkpoints that fell into the measured time."""
 
     cpu_s: dict[str, float]  # by process
     steps_s: float  # of its turn
     wait_s: float
     bits: float
+    checkpoints: int
     memory_mb: float  # the peak of the whole run, beyond the script's own
 
 
@@ -59,19 +62,24 @@ def measure(weights: int, *, mbit: float, exchanges: int) -> Exchange:
             stack.callback(end_process, script)
             owners.append(Owner(peer, script, result))
 
+        checkpoints: dict[Path, float] = {}  # when the first owner's were first seen
+
         def have_results() -> bool:
             are_written = all(owner.result.exists() for owner in owners)
             for owner in owners:
                 if owner.script.poll() is not None:
                     raise PeerFailed(owner.result.with_suffix(".log").read_text()[-2000:])
                 owner.sample()
+            for file in peers[0].data_dir.glob("checkpoints/*/*.safetensors"):
+                checkpoints.setdefault(file, time.monotonic())
             return are_written
 
         wait_until(have_results, LIMIT_S, "the exchanges", poll_s=SAMPLE_S * len(owners))
-        return max(map(_exchange_of, owners), key=lambda exchange: sum(exchange.cpu_s.values()))
+        results = [_exchange_of(owner, checkpoints.values()) for owner in owners]
+        return max(results, key=lambda exchange: sum(exchange.cpu_s.values()))
 
 
-def _exchange_of(owner: Owner) -> Exchange:
+def _exchange_of(owner: Owner, seen_at: Iterable[float]) -> Exchange:
     result = json.loads(owner.result.read_text())
     owner.subtract_script(result["status"])
     totals = numpy.array(result["totals"][WARM_UP - 1 :])
@@ -81,8 +89,11 @@ def _exchange_of(owner: Owner) -> Exchange:
         samples = [sample[name] for sample in owner.cpu_s]
         cpu_s[name] = numpy.diff(numpy.interp(totals[:, 0], owner.clock_s, samples)).mean()
     history = owner.peer.call("metrics.get", limit=1000)["history"]
-    rows = [row for row in history if "exchange_round" not in row][WARM_UP - 1 :]
-    if not all(row["mixed"] for row in rows):
-        raise PeerFailed("an exchange has not mixed the partner's message")
-    bits = fmean(row["plan"]["bits"] if row.get("plan") else 0 for row in rows)
-    return Exchange(cpu_s, steps_s, wall_s - steps_s, bits, sum(owner.peak_mb.values()))
+    rows = [row for row in history if "exchange_round" not in row][WARM_UP:][: len(totals) - 1]
+    if not all(row["mixed"] and row.get("plan", {}).get("bits") for row in rows):
+        raise PeerFailed("an exchange was not compressed, or not mixed")
+    bits = fmean(row["plan"]["bits"] for row in rows)
+    checkpoints = sum(totals[0, 0] < at <= totals[-1, 0] for at in seen_at)
+    return Exchange(
+        cpu_s, steps_s, wall_s - steps_s, bits, checkpoints, sum(owner.peak_mb.values())
+    )

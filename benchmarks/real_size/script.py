@@ -2,7 +2,7 @@
 
 Sleep stands in for the GPU. Only a turn's first step is real, with dense gradients, their
 correction and AdamW. The later steps have no gradients, and sleep until the turn has taken STEP_S
-for each step. So the exchange has all its real work, and a core is free for it.
+for each step. That first step counts as the GPU's work, also its copy of the lookahead.
 """
 
 from __future__ import annotations

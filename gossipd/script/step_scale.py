@@ -3,9 +3,9 @@
 The learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
 checkpoints see its own rate. That scales the whole step, with its weight decay.
 
-SGD moves at the speed rate / (1 − momentum), and both terms get the square root of the factor. With
-all its momentum, it would gain speed too slowly in a short turn, and overshoot in steep directions,
-which the outer momentum amplifies.
+SGD moves at the speed rate / (1 − momentum). Its rate is multiplied by the square root of the
+factor, and 1 − momentum is divided by it. With all its momentum, SGD would gain speed too slowly in
+a short turn, and overshoot in steep directions, which the outer momentum amplifies.
 """
 
 from __future__ import annotations
@@ -15,6 +15,8 @@ from typing import Any
 
 from gossipd.script.by_clock import is_proportional
 from gossipd.script.optimizers import Optimizers
+
+MIN_MOMENTUM = 1e-6  # with 0, SGD would ignore its buffer and its `dampening`
 
 
 def kind_of(optimizers: Optimizers, *, corrects_all: bool) -> str:
@@ -33,7 +35,7 @@ def _is_sgd(optimizer: Any) -> bool:
 
 
 class ScaledRates:
-    """The learning rates that are scaled for the running step."""
+    """The learning rates and momenta that are scaled for the running step."""
 
     def __init__(self) -> None:
         # Each entry has a group, a key, and its own and scaled value.
@@ -59,18 +61,18 @@ class ScaledRates:
     def _lower_momentum(self, group: dict[str, Any], factor: float) -> float:
         """Return by how much the lower momentum has multiplied SGD's speed."""
         momentum = float(group.get("momentum", 0))
-        lowered = 1 - (1 - momentum) / math.sqrt(factor)
-        if not 0 < lowered < momentum:
+        lowered = max(MIN_MOMENTUM, 1 - (1 - momentum) / math.sqrt(factor))
+        if lowered >= momentum:
             return 1.0
         self._set(group, "momentum", lowered)
-        return math.sqrt(factor)
+        return (1 - momentum) / (1 - lowered)
 
     def _set(self, group: dict[str, Any], key: str, value: float) -> None:
         self._numbers.append((group, key, group[key], value))
         group[key] = value
 
     def restore(self) -> None:
-        """Put the script's own rates back."""
+        """Put the script's own values back."""
         while self._numbers:
             group, key, own, scaled = self._numbers.pop()
             if group[key] == scaled:  # otherwise the script has set a new one

@@ -37,7 +37,8 @@ class StepTimes:
         """Return the seconds of all `steps` steps and of a mean step, and reset the times.
 
         The mean leaves out the script's first step, which may compile the model. Any other long
-        step counts: on a GPU, the step that reads a result waits for all steps before it.
+        step counts: on a GPU, the step that reads a result waits for all steps before it. The
+        plan takes the median of several turns, so a rare validation does not move it.
         """
         self._add_elapsed()
         total_s = self._total_s

@@ -406,8 +406,9 @@ def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
 def own_parts(
     pairs: Iterable[Part], ranks: Ranks, dtype: Any, max_values: float = MAX_VALUES
 ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-    """Broadcast the first process's values of each tensor, one bucket at a time. Yield each tensor
-    with this process's shard of them, in any order and on any device. All processes call this."""
+    """Broadcast the first process's values of each tensor, in buckets unless it is sharded. Yield
+    each tensor with this process's shard of them, in any order and on any device. All processes
+    call this."""
     for tensors, parts in batches(pairs, max_values, max_on_host=max_values):
         if not any(is_distributed(tensor, ranks) for tensor in tensors):
             yield from zip(tensors, cast("list[torch.Tensor]", parts), strict=True)

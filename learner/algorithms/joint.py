@@ -34,14 +34,11 @@ from torch import Tensor
 
 from learner.algorithms.base import Algorithm
 from learner.algorithms.round import Round
-from learner.algorithms.scaffold import (
-    Scaffold,
-    ScaffoldRound,
-)
+from learner.algorithms.scaffold import Scaffold, ScaffoldRound
 from learner.algorithms.scaffold_evidence import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
-from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves, as_array
+from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves
 from learner.kernels.loading import kernels
 from learner.model.part import BUFFERS
 
@@ -54,7 +51,7 @@ OWN = ("correction", "capped", "norm", "scaling")
 
 
 class JointMean(Protocol):
-    """The weighted mean of a round's messages. Several threads read it, each other blocks."""
+    """The weighted mean of a round's messages. Threads may read different blocks at once."""
 
     is_of_changes: bool
     """Whether the messages are changes of the base. Otherwise they have whole models."""
@@ -103,14 +100,14 @@ class JointRound(Round):
     def base(self) -> Base:
         """Return the base, until the joint model changes. The memory must have z."""
         memory = self.algorithm.memory
-        momentum = as_array(memory["momentum"]) if self._beta else None
-        return Base(as_array(memory[START]), momentum, self._beta)
+        momentum = self.blocks.array(memory["momentum"]) if self._beta else None
+        return Base(self.blocks.array(memory[START]), momentum, self._beta)
 
     def digest(self) -> str:
         """Hash what the base is computed from. This needs no kernel."""
         digest = xxhash.xxh3_64()
         for name in (START, "beta", "momentum") if self._beta else (START,):
-            digest.update(as_array(self.algorithm.memory[name]).data)
+            digest.update(self.algorithm.memory[name].view(torch.uint8).numpy().data)
         return digest.hexdigest()
 
     @property
@@ -121,7 +118,7 @@ class JointRound(Round):
         """Update the joint model and the own model from the group's mean of a round."""
         memory = self.algorithm.memory
         start = memory[START] if START in memory else torch.zeros(1, self.weight_count)
-        joint = as_array(start)
+        joint = self.blocks.array(start)
         self.mix_model(mean, lambda block, mixed: numpy.copyto(joint[block.part], mixed))
         self.algorithm.memory = {START: start}
 
@@ -144,8 +141,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
 
     def tracker(self) -> Callable[[Block], Floats]:
         """Return what reads t = d + λc, until the correction changes."""
-        gradient = as_array(self._gradient())
-        correction = as_array(self._history()["correction"])
+        gradient = self.blocks.array(self._gradient())
+        correction = self.blocks.array(self._history()["correction"])
         return lambda block: kernels.tracker_of(
             _contiguous(gradient, block), _contiguous(correction, block), KEPT
         )
@@ -185,10 +182,10 @@ class _CompiledPasses:
         return torch.tensor([[math.sqrt(math.fsum(self._round.blocks.map(mix)))]])
 
     def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
-        start = as_array(vectors.start)
-        gradient = as_array(vectors.gradient)
-        correction = as_array(vectors.correction)
-        momentum = as_array(vectors.momentum)
+        start = self._round.blocks.array(vectors.start)
+        gradient = self._round.blocks.array(vectors.gradient)
+        correction = self._round.blocks.array(vectors.correction)
+        momentum = self._round.blocks.array(vectors.momentum)
         capped = self._exchanged(vectors.capped)
         mean_tracker = self._exchanged(vectors.mean_tracker)
         exact_tracker = self._round.tracker()

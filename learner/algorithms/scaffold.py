@@ -318,16 +318,16 @@ class ScaffoldRound(Round):
             algorithm.incomplete_rounds = 0
         algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
 
-    def update(self, mean: Passes) -> None:
+    def update(self, passes: Passes) -> None:
         """Take the mean weights, and compute the next turn's correction, momentum and scaling."""
         algorithm = self.algorithm
         memory = algorithm.memory
         trainer = algorithm.trainer
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
-        share = mean.scalar(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
-        mean_tracker, is_plausible = self._store_mean_tracker(mean)
+        share = passes.scalar(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
+        mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
-        has_partner = self._has_partner(mean, mean_gradient, share)
+        has_partner = self._has_partner(passes, mean_gradient, share)
         is_used = is_plausible & has_partner
         verdict = judge_model(
             memory,
@@ -349,7 +349,7 @@ class ScaffoldRound(Round):
         vectors = Vectors(
             memory["start"].cpu(), self._gradient(), mean_tracker=mean_tracker, **history
         )
-        gains = mean.update(vectors, share * corrects, is_capped=not is_sgd)
+        gains = passes.update(vectors, share * corrects, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
         is_incomplete = bool(has_tracker[0] > share[0] + SHARE_ERROR)
@@ -361,23 +361,23 @@ class ScaffoldRound(Round):
                 scaling.after(float(verdict.cosine[0]), overlap_share(algorithm.settings))
             )
 
-    def _store_mean_tracker(self, mean: Passes) -> tuple[Tensor, Tensor]:
+    def _store_mean_tracker(self, passes: Passes) -> tuple[Tensor, Tensor]:
         """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
         # reads the lookahead before the next `snapshot` has written it again.
         mean_tracker = self._corrected.correction_buffers().lookahead
-        norm = mean.mix_trackers(mean_tracker)
-        tracker_share = mean.scalar(HAS_GRADIENT)
+        norm = passes.mix_trackers(mean_tracker)
+        tracker_share = passes.scalar(HAS_GRADIENT)
         # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
         # hardly raises the geometric mean of the norms. That mean is exp(mean of the logarithms),
         # taken over the peers that have a tracker.
-        geometric_norm = (mean.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
+        geometric_norm = (passes.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
         return mean_tracker, norm <= MAX_JUMP * geometric_norm
 
-    def _has_partner(self, mean: Passes, mean_gradient: Tensor, share: Tensor) -> Tensor:
+    def _has_partner(self, passes: Passes, mean_gradient: Tensor, share: Tensor) -> Tensor:
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
-        if mean.tracker_count is not None:
-            return torch.tensor([[mean.tracker_count > 1]])
+        if passes.tracker_count is not None:
+            return torch.tensor([[passes.tracker_count > 1]])
         own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
         change = (mean_gradient - share * own).norm(dim=1, keepdim=True)
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)

@@ -41,7 +41,7 @@ from learner.exchange.planned_messages import (
     weighted_sum,
 )
 from learner.job.forms import ChangesOfJoint
-from learner.kernels.blocks import ZEROS, Block, Floats, as_array
+from learner.kernels.blocks import ZEROS, Block, Floats
 from learner.kernels.loading import kernels
 from learner.model.fragments import take, take_to_cpu
 from learner.protocol.rounds import Encode
@@ -147,13 +147,13 @@ class JointModel:
     @property
     def start(self) -> Floats:
         """The joint weights, [w]."""
-        return as_array(self._algorithm.memory[START])
+        return self.round.blocks.array(self._algorithm.memory[START])
 
     def remainder(self) -> Floats:
         """Return what compression has left out of this peer's earlier messages, [w]."""
         memory = self._algorithm.memory
         if REMAINDER in memory:
-            return as_array(memory[REMAINDER])
+            return self.round.blocks.array(memory[REMAINDER])
         return numpy.zeros(self._count, numpy.float32)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:

@@ -5,7 +5,7 @@ Theory of operation. Each value is quantized: it is rounded to an integer multip
 four make a byte, a *quad*. The fourth pattern is an *escape*: that level is the next byte of a
 second stream. zstd's Huffman code shortens both streams. Each tensor's step is the same multiple of
 its mean magnitude, so tensors of any scale get their fair part of the bits. That multiple is chosen
-on a sample, so the size is inexact by about a tenth.
+on a sample, so the size is inexact by about a tenth, and by more below 0.3 bits.
 
 For example, with the step 0.1, the values [0.02, 0.31, 0.1, −0.1] have the levels [0, 3, 1, −1].
 From the lowest bits up, their quad is 00, 10, 01, 11, and the second stream is [3].
@@ -119,6 +119,7 @@ class LevelCode:
 
         def encode_block(block: Block) -> tuple[Bytes, Levels]:
             values = read(block)
+            # A value that stands for its own weight gets no mark.
             levels, products, squares = kernels.quantize(
                 values, weights(block) if weights else values, inverse_steps[block.tensor], ROUND_UP
             )
@@ -165,7 +166,8 @@ class LevelCode:
         finest = numpy.maximum(peaks / kernels.MAX_LEVEL, 1 / MAX_UNIT)
 
         def steps_at(exponent: float) -> NDArray[numpy.float64]:
-            return numpy.maximum(2**exponent * means, finest)
+            steps: NDArray[numpy.float64] = numpy.maximum(2**exponent * means, finest)
+            return steps
 
         # Larger steps need fewer bits. Find the smallest exponent that needs no more than `bits`.
         low = -8.0

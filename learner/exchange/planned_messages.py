@@ -22,6 +22,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
@@ -37,13 +38,14 @@ from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival
 from learner.exchange.level_code import Coded, Decoded, LevelCode, Read
 from learner.exchange.wire_format import WireFormat
-from learner.job.fields import HAS_GRADIENT, MEAN_GRADIENT, Field
+from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, Field
 from learner.job.forms import ChangesOfJoint, Compressed, MixingRow
 from learner.kernels.blocks import ZEROS, Block, Floats
 from learner.kernels.loading import kernels
 from learner.protocol.channel import Buffer
 
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
+MAX_LOG_NORM = math.log(numpy.finfo(numpy.float32).max)
 
 
 class Changes(msgspec.Struct, array_like=True, frozen=True):
@@ -140,11 +142,19 @@ class MessageCode:
 
     def read(self, arrival: Arrival) -> Message | None:
         """Decode a message. Return None if it is invalid."""
-        if not isinstance(arrival.form, Compressed):
-            return self._read_whole(arrival.payload)
-        return self._read_changes(
-            arrival.payload, has_bounds=isinstance(arrival.form, ChangesOfJoint)
-        )
+        if isinstance(arrival.form, Compressed):
+            has_bounds = isinstance(arrival.form, ChangesOfJoint)
+            message = self._read_changes(arrival.payload, has_bounds=has_bounds)
+        else:
+            message = self._read_whole(arrival.payload)
+        return message if message and self._has_possible_scalars(message) else None
+
+    def _has_possible_scalars(self, message: Message) -> bool:
+        if not self._has_trackers:
+            return True
+        has_tracker = self.exact_field(message.exact, HAS_GRADIENT).item()
+        log_norm = self.exact_field(message.exact, LOG_NORM).item()
+        return has_tracker in (0, 1) and abs(log_norm) <= MAX_LOG_NORM
 
     def exact_field(self, exact: Floats, field: Field) -> Floats:
         """Return one field of a message's buffers and scalars."""

@@ -16,6 +16,7 @@ from learner.job.planning import Plan, Workload, longest_span
 from learner.job.settings import Gossip, Job
 from learner.schema import Problem
 
+ALGORITHMS = (SCAFFOLD, "dpsgd")  # that can have a plan
 MAX_OWNERS = 16  # the most peers that keep a joint model
 # Graphs whose edges are the same in each round, and carry messages both ways.
 STEADY_TOPOLOGIES = (
@@ -45,7 +46,7 @@ UNPLANNED = Turn(is_planned=False)  # every turn of a job without a plan
 def why_no_plan(job: Job) -> str:
     """Name the setting that keeps a job from having a plan, or return ''."""
     obstacles = {
-        f"the algorithm {job.algorithm.name}": job.algorithm.name not in (SCAFFOLD, "dpsgd"),
+        f"the algorithm {job.algorithm.name}": job.algorithm.name not in ALGORITHMS,
         "weighting by quality": job.algorithm.weighting == "quality",
         "the async mode": job.training.mode != "sync",
         "gossip.wire": job.gossip.wire != "fp32",
@@ -145,7 +146,10 @@ def check_plan(job: Job, source: str) -> list[Problem]:
     if not plan.is_named:
         return []
     if obstacle := why_no_plan(job):
-        return [Problem(source, "plan", f"does not go with {obstacle}", "leave one of them out")]
+        hint = "leave one of them out"
+        if job.algorithm.name not in ALGORITHMS:
+            hint = 'write algorithm = "scaffold" or "dpsgd", or leave out [plan]'
+        return [Problem(source, "plan", f"does not go with {obstacle}", hint)]
     if plan.auto and plan.is_fixed:
         hint = "leave out plan.auto, or the other keys of [plan]"
         return [Problem(source, "plan.auto", "does not go with a fixed plan", hint)]

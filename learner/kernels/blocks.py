@@ -14,6 +14,9 @@ import torch
 from numpy.typing import NDArray
 from torch import Tensor
 
+from learner.errors import LearnerError
+from learner.model.vector import ANOTHER_MODEL
+
 T = TypeVar("T")
 Floats = NDArray[numpy.float32]
 Halves = NDArray[numpy.uint16]  # the bits of bfloat16, which NumPy lacks
@@ -69,11 +72,17 @@ class Blocks:
         """Reduce [blocks, …] to [tensors, …]."""
         return operation.reduceat(numpy.array(results, numpy.float64), self._firsts)
 
+    def array(self, row: Tensor) -> NDArray[Any]:
+        """Return a view of the whole vector, [1, w]. Raises LearnerError for another shape."""
+        if row.shape != (1, self.sizes.sum()):
+            raise LearnerError("checkpoint", ANOTHER_MODEL)
+        return _as_array(row)
+
     def views(self, *rows: Tensor) -> list[NDArray[Any]]:
         """Return each block's view of tensors [1, k] that together make the vector."""
         views = []
         start = 0
-        for values in map(as_array, rows):
+        for values in map(_as_array, rows):
             for block in self._overlapping(slice(start, start + len(values))):
                 views.append(values[block.part.start - start : block.part.stop - start])
             start += len(values)
@@ -99,7 +108,7 @@ class Blocks:
         return self._blocks[first - 1 : last]
 
 
-def as_array(row: Tensor) -> NDArray[Any]:
+def _as_array(row: Tensor) -> NDArray[Any]:
     """Return a view of float32 or bfloat16 [1, k] on the CPU, as `Floats` or `Halves`."""
     return (row.view(torch.uint16) if row.dtype == torch.bfloat16 else row)[0].numpy()
 

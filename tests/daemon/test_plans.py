@@ -471,3 +471,4 @@ async def test_beside_an_owner_without_numba_all_send_whole_models(peers, topolo
             assert [(row["mixed"], row.get("plan")) for row in owner.rows[1:]] == [(2, None)] * 5
             status = await owner.peer.call("train.status")
             assert "numba, which cannot be loaded at b " in status["time"]["whole_models"]
+            assert status["time"]["plan"] is None

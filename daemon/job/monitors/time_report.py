@@ -94,6 +94,8 @@ class TimeReport:
             lines.append(f"{line}; plan: {plan_in_words(time['plan'])}" if time["plan"] else line)
         if time["step_factor"] < 1:
             lines.append(f"the last steps were {factor_in_words(time['step_factor'])}")
+        if time["whole_models"] and time["whole_models"] not in time["advice"]:
+            lines.append(f"whole models were sent: {time['whole_models']}")
         if time["limit"]:
             lines.append(f"the run was limited by {time['limit']}; {time['advice']}")
         if time["too_slow"]:

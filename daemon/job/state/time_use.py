@@ -124,7 +124,7 @@ class TimeUse:
             filter(None, self._plans),
             key=lambda plan: (plan["rounds"], plan["overlap"], plan["bits"]),
         )
-        return plans[len(plans) // 2] if plans else None
+        return plans[len(plans) // 2] if plans and not self.without_kernels else self.plan
 
     def add(self, result: RoundResult, *, partners_s: float, is_idle: bool) -> None:
         """Add a round's times. `partners_s` is how long it waited for other peers' training.

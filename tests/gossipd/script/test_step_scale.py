@@ -63,7 +63,7 @@ def test_sgd_is_treated_like_adam_if_the_outer_momentum_misses_a_weight(is_spars
     assert turn.hook.optimizer_kind == "adaptive"
 
 
-@pytest.mark.parametrize(("momentum", "first_move"), [(0.9, 0.5), (0.3, 0.25)])
+@pytest.mark.parametrize(("momentum", "first_move"), [(0.9, 0.5), (0.3, 0.25 / 0.7)])
 def test_sgd_shares_the_factor_between_its_rate_and_its_momentum(momentum, first_move):
     model = linear()
     weight = next(model.parameters())

@@ -293,3 +293,25 @@ def test_the_kernels_and_torch_make_the_same_update_apart_from_compression(plann
     whole, compressed = memories
     for name in "correction", "capped", "momentum", "beta":
         assert (compressed[name][0] - whole[name][0]).norm() < 0.3 * whole[name][0].norm(), name
+
+
+@pytest.mark.parametrize("name", [START, REMAINDER, "correction", "momentum"])
+def test_memory_of_another_size_reaches_no_kernel(planned, name):
+    peers = build(planned(algorithm={"name": "scaffold"}))
+    peers.step()
+    memory = peers.groups[0].memory
+    memory[name] = memory[name][:, :-1]
+    memory["beta"] += 0.5
+    model = JointModel(peers.groups[0])
+    with pytest.raises(LearnerError):
+        model.round.base(), model.round.tracker(), model.remainder()
+
+
+@pytest.mark.parametrize("scalars", [(1e6, 0.0), (1.0, 1000.0)])
+def test_a_message_with_impossible_scalars_is_invalid(planned, scalars):
+    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).groups[0])
+    form, payload = exchange.encode(Encode(1, ChangesOfJoint(exchange.joint.digest), 3.0))
+    changes = msgspec.msgpack.decode(payload, type=Changes)
+    wrong = msgspec.structs.replace(changes, exact=torch.tensor(scalars).numpy().tobytes())
+    assert exchange.joint.code.read(Arrival("a", 1, form, payload))
+    assert not exchange.joint.code.read(Arrival("a", 1, form, msgspec.msgpack.encode(wrong)))
