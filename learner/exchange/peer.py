@@ -255,7 +255,7 @@ def _completed(command: Mix, average: Average[object], reply: memoryview) -> Com
     """Report a mean that has been applied."""
     if average.rejected:
         logger.warning(
-            "round %d: %d of %d vectors are damaged or hold NaN or infinity and are left out",
+            "round %d: %d of %d vectors hold NaN or infinity, or are damaged, and are left out",
             command.round,
             len(average.rejected),
             len(command.others),
