@@ -242,6 +242,7 @@ HELPERS = (
     "rounds.line",
     "quality.owner",
     "quality.worker",
+    "real_size.script",
     "trial.lenet",
 )
 # These have their long tests in other files.
