@@ -44,6 +44,8 @@ MAPPING_HOLDS_FILE = sys.platform == "win32"
 
 _SEEKING = threading.Lock()  # Windows needs two calls to read at an offset
 
+_unsynced_devices: set[int] = set()  # the file systems of which this process has warned
+
 
 def write_whole(path: Path, data: bytes, *, private: bool = False, sync: Sync = "name") -> None:
     """Write `data` to `path` atomically: the file gets all the data, or stays as it was. See
@@ -116,13 +118,33 @@ def sync_file(descriptor: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Flush a folder's entries to the disk, so that a new or renamed file survives a power cut."""
+    """Flush a folder's entries to the disk, so that a new or renamed file survives a power cut.
+
+    Some network and FUSE file systems cannot do that. As in SQLite, the write then still counts.
+    """
     if sys.platform == "win32":
         from gossipd.system import windows_files
 
         windows_files.sync_folder(folder)
     else:
-        _sync_path(folder, os.O_RDONLY)
+        try:
+            _sync_path(folder, os.O_RDONLY)
+        except OSError as error:
+            if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.ENOSYS):
+                raise
+            _warn_of_unsynced(folder)
+
+
+def _warn_of_unsynced(folder: Path) -> None:
+    import logging  # only here, so that commands start quickly
+
+    if (device := folder.stat().st_dev) not in _unsynced_devices:
+        _unsynced_devices.add(device)
+        logging.getLogger("gossipd").warning(
+            "the file system of %s refuses to flush a folder (fsync), so a power cut may lose the"
+            " newest files there; a local disk is safer",
+            folder,
+        )
 
 
 def replace(source: Path, target: Path) -> None:
@@ -261,6 +283,9 @@ def _sync_path(path: Path, flags: int) -> None:
     descriptor = os.open(path, flags)
     try:
         sync_file(descriptor)
+    except OSError as error:
+        text = f"{error.strerror}, while flushing to the disk (fsync)"
+        raise OSError(error.errno, text, str(path)) from error
     finally:
         os.close(descriptor)
 

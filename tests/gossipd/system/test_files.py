@@ -163,3 +163,19 @@ def test_a_database_with_any_name_opens_read_only(tmp_path):
 @pytest.mark.skipif(sys.platform != "win32", reason="only Windows' paths name servers")
 def test_a_server_is_part_of_the_uris_path():
     assert files.read_only_uri(Path(r"\\host\share\a.db")) == "file:////host/share/a.db?mode=ro"
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems flush in other ways")
+def test_a_folder_that_cannot_be_flushed_is_named(tmp_path, monkeypatch, caplog):
+    errors = [errno.EIO, errno.EINVAL, errno.EINVAL]
+
+    def refuse(descriptor):
+        raise OSError(errors.pop(), "refused")
+
+    monkeypatch.setattr(os, "fsync", refuse)
+    monkeypatch.setattr(files, "_unsynced_devices", set())
+    files.sync_folder(tmp_path)
+    files.sync_folder(tmp_path)
+    assert caplog.text.count(f"{tmp_path} refuses to flush a folder") == 1
+    with pytest.raises(OSError, match=f"while flushing to the disk.*{tmp_path.name}"):
+        files.sync_folder(tmp_path)
