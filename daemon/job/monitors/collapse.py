@@ -22,7 +22,9 @@ Rules kept here:
 - a script's own metric counts if its direction is known: from `training.best_by`, from its name, or
   from the way that training has moved a result of `evaluate`;
 - a new partner may bring other data, so values from before it joined are not compared with later
-  values.
+  values;
+- a drop soon after a join, a split or an absence names that as its cause, unless a loss explodes.
+  The training loss then only shows the other data, and gives no warning.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ import math
 import re
 from collections import deque
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from itertools import pairwise
 from statistics import median
 
@@ -44,10 +47,13 @@ from daemon.job.state.metric_drops import (
     metrics_of,
 )
 from daemon.job.state.round_result import RoundResult
+from gossipd.messages import NO_MESSAGE
 from gossipd.tasks.metrics import METRICS, is_larger_better
+from learner.job.plans import STEADY_TOPOLOGIES
 from learner.job.settings import Job
 
 COLLAPSED = "collapsed"  # the kind of the warning
+REGROUPED = "regrouped"  # its kind if the partners have just changed
 # How many recent values are kept. Their median hardly moves in the few rounds that a divergence
 # takes.
 RECENT = 15
@@ -96,6 +102,7 @@ class Series:
         self.newest: float | None = None  # the last value, also if it belongs to a drop
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
+        self.regrouped_round = 0  # the last round in which this peer's partners have changed
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
         """Add the value of round `number`, and check it for a drop.
@@ -162,7 +169,20 @@ class Series:
             limit = self._score_limit(value, level, records)
         else:
             limit = self._loss_limit(value, level)
-        return None if limit is None else MetricDrop(self._name, number, level, value, limit)
+        if limit is None:
+            return None
+        drop = MetricDrop(self._name, number, level, value, limit)
+        values_since = sum(round >= self.regrouped_round for round in self._rounds)
+        is_soon_after = self.regrouped_round > 0 and values_since <= RECENT // 2
+        if not is_soon_after or self._explodes(value):
+            return drop
+        if self._name == TRAINING_LOSS:
+            self.forget_recent()
+            return None
+        return replace(drop, regrouped_round=self.regrouped_round)
+
+    def _explodes(self, value: float) -> bool:
+        return self._largest > 0 and value > max(MIN_EXPLODED, EXPLOSION * self._largest)
 
     def _score_limit(self, value: float, level: float, records: float) -> float | None:
         """Check whether a score's fall from `level` to `value` is a collapse. Returns the score at
@@ -206,7 +226,7 @@ class Series:
             limit = LOSS_FACTOR * self._largest
         # An explosion is a collapse in any case. A multiple of a level that is not positive would
         # be no useful limit, so the largest normal value serves as the limit then.
-        if self._largest and value > max(MIN_EXPLODED, EXPLOSION * self._largest):
+        if self._explodes(value):
             return limit if level > 0 else self._largest
         # A late joiner's first loss is that of a trained model, so a return to it is no collapse.
         # Its loss must become as bad as guessing, which is about MIN_EXPLODED.
@@ -232,6 +252,7 @@ class Collapse:
         self._records = 0.0  # the number of held-out records; 0 while it is unknown
         # The number of partners in each of the last rounds.
         self._partners: deque[int] = deque(maxlen=RECENT // 2)
+        self._last_round = 0
 
     @property
     def drops(self) -> tuple[MetricDrop, ...]:
@@ -250,7 +271,11 @@ class Collapse:
         if partners > max(self._partners, default=partners):
             for series in self._series.values():
                 series.forget_recent()
+        if self._has_regrouped(result):
+            for series in self._series.values():
+                series.regrouped_round = result.round
         self._partners.append(partners)
+        self._last_round = result.round
         # The held-out records have two halves: one for choosing the best model, and one for the
         # reported figures. Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
@@ -263,7 +288,7 @@ class Collapse:
         self._take(result.round, metrics)
         if not result.is_restored:  # the stored drops are newer than these rounds
             self._judge(result.round, metrics, min_rounds=MIN_ROUNDS)
-        return Verdict({COLLAPSED: collapse_warning(self.drops)})
+        return self._verdict()
 
     def end(self, number: int, metrics: Mapping[str, float]) -> Verdict:
         """Judge the final model by the newest `metrics`. No later round can confirm a drop."""
@@ -272,7 +297,22 @@ class Collapse:
         changed = {name: value for name, value in held_out.items() if value != self._newest(name)}
         self._take(number, changed)
         self._judge(number, held_out, min_rounds=0)
-        return Verdict({COLLAPSED: collapse_warning(self.drops)})
+        return self._verdict()
+
+    def _has_regrouped(self, result: RoundResult) -> bool:
+        """Whether partners have come or gone, or this peer has missed their rounds."""
+        job = self._job
+        is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
+        if not is_steady or not self._partners or result.neighbours is None:
+            return False
+        has_jumped = result.neighbours > 0 and result.round - result.span > self._last_round
+        return has_jumped or result.neighbours != self._partners[-1]
+
+    def _verdict(self) -> Verdict:
+        is_explained = all(drop.regrouped_round for drop in self.drops)
+        warnings = dict.fromkeys((COLLAPSED, REGROUPED), NO_MESSAGE)
+        warnings[REGROUPED if is_explained else COLLAPSED] = collapse_warning(self.drops)
+        return Verdict(warnings)
 
     def _newest(self, name: str) -> float | None:
         return self._series[name].newest if name in self._series else None

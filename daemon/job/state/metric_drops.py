@@ -24,6 +24,10 @@ LOSS = "loss on held-out records"
 TRAINING_LOSS = "training loss"
 
 FIND_CAUSE = "ask all owners what changed then, such as extreme values in their data"
+FOLLOWS_DATA = (
+    "a model follows the data of those who train it. Bring missing partners back; if a new one has"
+    " come and the model does not recover, check that partner's data"
+)
 START_ANEW = Remedy(
     "if it does not recover, correct that or lower the learning rate, and train anew:"
     " gossipctl job submit FILE --fresh",
@@ -39,6 +43,7 @@ class MetricDrop:
     - `round`: the round by which the metric had dropped.
     - `before`, `after`: its values before and after the drop.
     - `limit`: the value at which the metric counts as recovered.
+    - `regrouped_round`: the round in which this peer's partners changed shortly before, or 0.
     """
 
     name: str
@@ -46,6 +51,7 @@ class MetricDrop:
     before: float
     after: float
     limit: float
+    regrouped_round: int = 0
 
     def lasts_at(self, value: float) -> bool:
         """Tell whether a later value is still on the bad side of the limit."""
@@ -72,11 +78,18 @@ def collapse_warning(drops: Sequence[MetricDrop]) -> Message:
     if not drops:
         return NO_MESSAGE
     # Prefer the accuracy, and use the training loss only if no other metric has dropped.
+    drops = [drop for drop in drops if not drop.regrouped_round] or drops
     drop = min(drops, key=lambda drop: (drop.name == TRAINING_LOSS, drop.name != ACCURACY))
     verb = "fell" if drop.after < drop.before else "rose"
     change = f"from {drop.before:.3g} to {drop.after:.3g}"
     if drop.name == ACCURACY and drop.before <= 1:
         change = f"from {100 * drop.before:.1f} % to {100 * drop.after:.1f} %"
+    if drop.regrouped_round:
+        return Message(
+            f"the model's {drop.name} {verb} {change}, after partners came or went in round"
+            f" {drop.regrouped_round}",
+            FOLLOWS_DATA,
+        )
     # A script may also have changed what its loss means.
     verb_phrase = "seems to have" if drop.name == TRAINING_LOSS else "has"
     text = (

@@ -122,3 +122,21 @@ async def test_the_healthy_owner_reads_it_in_every_state(peers, small_job):
         assert reads_of_collapse(again)
         await again.until_state("finished")
         assert reads_of_collapse(again)
+
+
+@pytest.mark.parametrize(("partners", "jump"), [(1, 0), (4, 0), (3, 30)])
+def test_a_drop_after_a_split_a_join_or_a_sleep_names_that_cause(partners, jump):
+    def last_warnings(name, values):
+        monitor = Collapse(SCRIPT)
+        for result in rounds(name, values, neighbours=3):
+            if result.round >= 19:
+                result = dataclasses.replace(result, round=result.round + jump, neighbours=partners)
+            verdict = monitor.add(result)
+        return {kind: str(text) for kind, text in verdict.warnings.items() if text}
+
+    ((kind, text),) = last_warnings("accuracy_after", [*SCORES, *[0.4] * 5]).items()
+    assert kind == "regrouped"
+    assert f"after partners came or went in round {19 + jump}" in text
+    assert not last_warnings("loss", [*LOSSES, *[2.3] * 5])
+    assert list(last_warnings("loss", [*LOSSES, *[1e4] * 5])) == [COLLAPSED]
+    assert list(last_warnings("accuracy_after", [*SCORES, *[0.88] * 9, *[0.4] * 5])) == [COLLAPSED]
