@@ -21,6 +21,7 @@ from cli.control.command import SHORT, Arguments, Commands, present, shows, text
 from cli.tables import number, pairs, table
 from gossipd.client import Target, call
 from gossipd.quantities import duration
+from learner.job.reasons import about
 
 if TYPE_CHECKING:
     from gossipd.api.network import ListedMember, Tolerance, Topology
@@ -109,7 +110,7 @@ def members(answer: list[ListedMember]) -> str:
     ]
     shown = table(("PEER", "NAME", "STATE", "LINK", "TRAINS", "ROLE", "CERTIFIED"), rows)
     # The notes below the table. "left_out" has the reason why a member does not train.
-    reasons = [f"{m['name']} does not train: {m['left_out']}" for m in answer if m.get("left_out")]
+    reasons = [about(m["name"], m["left_out"]) for m in answer if m.get("left_out")]
     if expired := [member for member in answer if member.get("expired")]:
         reasons.append(OWN_WAY_BACK if any(member["self"] for member in expired) else WAY_BACK)
     parts = shown, "\n".join(_versions(answer)), "\n".join(reasons)

@@ -43,6 +43,7 @@ from daemon.job.training.preparation import difference
 from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import Message, Remedy
+from learner.job import reasons
 from learner.job.proposal import unconfirmed
 from learner.job.reasons import NO_BASE, UNMASKED
 
@@ -281,7 +282,7 @@ def left_out(job: LocalJob) -> list[Finding]:
     not_expected = not_awaited(job)
     for peer, why in sorted(job.left_out.members().items()):
         if peer != local.overlay.my_id and peer not in not_expected:
-            messages.append(Message(f"{local.name_of(peer)} does not train: {why}"))
+            messages.append(Message(reasons.about(local.name_of(peer), why)))
     for peer, why in sorted(job.left_out.slow().items()):
         if peer != local.overlay.my_id:
             slow_text = f"{local.name_of(peer)} is slow"

@@ -79,6 +79,8 @@ DECLINED = "declined"
 WITHDRAWN = "withdrawn"
 TEXTS[DECLINED] = "its owner has declined"
 TEXTS[WITHDRAWN] = "its owner has withdrawn"
+# Not sent: a peer without a script has announced that one is coming.
+SCRIPT_STARTS = "its script has not attached yet"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"  # shown in place of a column name that is not in the job
 MAX_SHOWN = 3
@@ -92,6 +94,12 @@ def reason(code: str, column: str = "") -> str:
 def joined(reasons: Iterable[str]) -> str:
     """Several reasons as they are sent."""
     return "|".join(dict.fromkeys(reasons))
+
+
+def about(name: str, text: str) -> str:
+    """Make a sentence of a member's name and the text of its reason."""
+    is_coming = text in (SCRIPT_STARTS, TEXTS[PREPARING])
+    return f"{name} is not ready: {text}" if is_coming else f"{name} does not train: {text}"
 
 
 def text_of(sent: str, columns: Container[str], *, is_summed: bool = False) -> str:

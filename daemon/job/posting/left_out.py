@@ -13,8 +13,9 @@ from __future__ import annotations
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
+from daemon.job.scripts.expected import STARTING
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import REASON, SLOW, Topic
+from daemon.job.state.topics import REASON, SCRIPT, SLOW, STATEMENT, Topic
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.
@@ -36,6 +37,11 @@ class LeftOut:
         if self._board.posted is None:
             return {}
         sentences = self._reasons_by_member(REASON)
+        have_trained = self._notices.read(STATEMENT, self._board.posted.run)
+        for peer, stage in self._notices.read(SCRIPT).items():
+            is_coming = stage == STARTING or peer not in have_trained
+            if is_coming and sentences.get(peer) == reasons.TEXTS[reasons.NO_SCRIPT]:
+                sentences[peer] = reasons.SCRIPT_STARTS
         for peer, kind in self._local.progress.withdrawals.items():
             sentences[peer] = reasons.TEXTS[kind]
         return sentences

@@ -172,4 +172,4 @@ class ScriptWaits:
         if code is None or code == reasons.ENDED:
             return ""
         reason = HAS_FAILED if code == reasons.FAILED else reasons.text_of(code, ())
-        return f"{name} does not train: {reason}; {REMEDIES.get(code, ASK_THERE)}"
+        return f"{reasons.about(name, reason)}; {REMEDIES.get(code, ASK_THERE)}"
