@@ -343,6 +343,9 @@ class Dialler:
         # A dial through a relay takes longer, so it never gets the short timeout.
         quick = attempt is not None and attempt.quick and not any(map(is_relayed, addresses))
         timeout_s = self._profile.quick_dial_s if quick else self._profile.dial_timeout_s
+        # It also crosses three busy machines and their lines, so each failure gives it more time.
+        if attempt is not None and any(map(is_relayed, addresses)):
+            timeout_s += attempt.wait_s - self._profile.redial_first_s
         return Dial(peer, addresses, timeout_s)
 
     def _addresses(self, peer: str) -> tuple[str, ...]:
