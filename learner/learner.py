@@ -30,6 +30,8 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.RunLocal: Session.run_local,
     messages.RunAhead: Session.run_ahead,
     messages.LoadKernels: Session.load_kernels,
+    messages.GiveJointState: Session.give_joint_state,
+    messages.TakeJointState: Session.take_joint_state,
     messages.Encode: Session.encode,
     messages.Mix: Session.mix,
     messages.Meet: Session.meet,

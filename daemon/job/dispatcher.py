@@ -31,6 +31,7 @@ from daemon.job.posting.spreading import JobSpreader
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
     Announce,
+    Conditions,
     Fetched,
     InJob,
     JobOffer,
@@ -47,7 +48,7 @@ from daemon.job.state.messages import (
     TrainState,
 )
 from daemon.job.state.neighbours import DuplicateAnnouncement
-from daemon.job.state.trust import DUPLICATE
+from daemon.job.state.trust import DUPLICATE, WRONG_ROUND
 from daemon.job.training.supervisor import Supervisor
 from overlay.wire.codec import WireError
 
@@ -163,9 +164,16 @@ class Dispatcher:
         view = self._local.view
         if isinstance(note, Passed):
             view.on_passed(peer, note)
+        if isinstance(note, Conditions):
+            view.on_conditions(peer, note)
         if not isinstance(note, Announce):
             return True
         self._check_round(note)
+        if view.skips_planned_round(peer, note):  # it would make this peer jump
+            self._local.trust.refuse(
+                peer, WRONG_ROUND, f"round {note.round} is announced too early"
+            )
+            return False
         try:
             return view.on_announce(peer, note, now)
         except DuplicateAnnouncement as error:

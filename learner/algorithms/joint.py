@@ -15,7 +15,8 @@ Rules kept here:
   even a member without a gradient of its own;
 - these computations use no operation that one processor may fuse and another not. A difference
   would still do no harm, because the members compare their bases (`learner.exchange.joint_model`);
-- a round with uncompressed models makes a new joint model, whose momentum begins at zero.
+- whole models, or a model from the other side of a split, make a new joint model, whose momentum
+  begins at zero.
 """
 
 from __future__ import annotations
@@ -32,15 +33,16 @@ import xxhash
 from numpy.typing import NDArray
 from torch import Tensor
 
-from learner.algorithms.base import Algorithm
+from learner.algorithms.base import Algorithm, Memory
 from learner.algorithms.round import Round
-from learner.algorithms.scaffold import Scaffold, ScaffoldRound
+from learner.algorithms.scaffold import HISTORY, OF_THE_MESSAGE, Scaffold, ScaffoldRound
 from learner.algorithms.scaffold_evidence import Gains
 from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
 from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves
 from learner.kernels.loading import kernels
 from learner.model.part import BUFFERS
+from learner.training.local_training import CORRECTION_DTYPE
 
 T = TypeVar("T")
 # The name of the joint weights z in the algorithm's memory, float32 [1, w].
@@ -53,8 +55,8 @@ OWN = ("correction", "capped", "norm", "scaling")
 class JointMean(Protocol):
     """The weighted mean of a round's messages. Threads may read different blocks at once."""
 
-    is_of_changes: bool
-    """Whether the messages are changes of the base. Otherwise they have whole models."""
+    is_new_model: bool
+    """Whether it mixes models that were trained apart, so that its move is no momentum."""
     tracker_count: int
     """How many of the messages that count have a tracker."""
 
@@ -89,6 +91,14 @@ class Base:
         return kernels.base_of(*self.terms(block))
 
 
+def digest_of(memory: Memory) -> str:
+    """Hash what the base is computed from. This needs no kernel."""
+    digest = xxhash.xxh3_64()
+    for name in (START, "beta", "momentum") if float(memory.get("beta", 0.0)) else (START,):
+        digest.update(memory[name].view(torch.uint8).numpy().data)
+    return digest.hexdigest()
+
+
 class JointRound(Round):
     """The joint rounds of `dpsgd`, for one peer."""
 
@@ -103,12 +113,9 @@ class JointRound(Round):
         momentum = self.blocks.array(memory["momentum"]) if self._beta else None
         return Base(self.blocks.array(memory[START]), momentum, self._beta)
 
-    def digest(self) -> str:
-        """Hash what the base is computed from. This needs no kernel."""
-        digest = xxhash.xxh3_64()
-        for name in (START, "beta", "momentum") if self._beta else (START,):
-            digest.update(self.algorithm.memory[name].view(torch.uint8).numpy().data)
-        return digest.hexdigest()
+    def use_state(self, state: Memory) -> None:
+        """Replace the part of the memory that is the same at all members."""
+        self.algorithm.memory = {START: state[START]}
 
     @property
     def _beta(self) -> float:
@@ -147,13 +154,21 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
             _contiguous(gradient, block), _contiguous(correction, block), KEPT
         )
 
+    def use_state(self, state: Memory) -> None:
+        """The correction and the momentum exist only together, so a missing one is zero."""
+        memory = self.algorithm.memory
+        own = {name: memory[name] for name in (*OWN, *OF_THE_MESSAGE, "round") if name in memory}
+        memory = {"beta": torch.zeros(1, 1, dtype=CORRECTION_DTYPE)} | own | state
+        for name in HISTORY:
+            if name not in memory:
+                memory[name] = torch.zeros_like(state[START], dtype=CORRECTION_DTYPE)
+        self.algorithm.memory = memory
+
     def apply_joint(self, mean: JointMean, round: int) -> None:
         """Update the joint model, the own model, the correction and the momentum."""
         algorithm = self.algorithm
         self.update(_CompiledPasses(self, mean))
-        # Whole models make a new joint model. The members' shared state may have differed, so it
-        # begins anew.
-        if not mean.is_of_changes:
+        if mean.is_new_model:  # the members' shared state may have differed, so it begins anew
             memory = algorithm.memory
             algorithm.memory = {name: memory[name] for name in (*OWN, START) if name in memory}
             algorithm.memory |= {name: memory[name].zero_() for name in ("momentum", "beta")}

@@ -467,6 +467,11 @@ class ScaffoldRound(Round):
         return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
 
 
+def are_possible_scalars(has_tracker: float, log_norm: float) -> bool:
+    """Whether a healthy peer can send these two scalars of a message."""
+    return has_tracker in (0, 1) and abs(log_norm) <= math.log(torch.finfo(torch.float32).max)
+
+
 def scaling_in(memory: Memory) -> Scaling:
     """Return the scaling of the steps that follow the last exchange."""
     if "scaling" not in memory:

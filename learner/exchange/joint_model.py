@@ -2,10 +2,9 @@
 one *joint* model. `learner.exchange.peer` calls this module on slow networks, and
 `learner.algorithms.joint` has the formulas. A *whole* message is an uncompressed one.
 
-The *base* is the point that all members compute from the joint model. If all have the same base,
-which they check by its digest, a message has only compressed *changes* of it. Otherwise all send
-their whole messages once, and so get a new joint model. That is the only repair after a join, a
-restart, a network split, or a message that has reached only some members.
+The *base* is the point that all members compute from the joint model. They compare its digest, and
+a message has only compressed *changes* of it. A member that differs takes the others' joint state
+(`learner.job.agreement`). If no members agree, all send whole messages once.
 
 Rules kept here:
 - all members add the same messages in the same order, and so get the same bits;
@@ -29,8 +28,10 @@ from torch import Tensor
 from learner.aggregation.mean import BLOCK_VALUES, SAMPLED_VALUES, consensus_distance
 from learner.aggregation.pieces import Vector
 from learner.algorithms.base import Algorithm
-from learner.algorithms.joint import START, JointMean, joint_round_of
+from learner.algorithms.joint import START, JointMean, digest_of, joint_round_of
 from learner.algorithms.scaffold import without
+from learner.errors import LearnerError
+from learner.exchange import joint_state
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.level_code import Decoded, Read
 from learner.exchange.planned_messages import (
@@ -44,7 +45,8 @@ from learner.job.forms import ChangesOfJoint
 from learner.kernels.blocks import ZEROS, Block, Floats
 from learner.kernels.loading import kernels
 from learner.model.fragments import take, take_to_cpu
-from learner.protocol.rounds import Encode
+from learner.protocol.channel import Buffer
+from learner.protocol.rounds import Encode, TakeJointState
 
 # The name of the remainder in the algorithm's memory, float32 [1, w].
 REMAINDER = "remainder"
@@ -72,18 +74,24 @@ class JointModel:
     def on_model_replaced(self) -> None:
         """A new model, like the initial one, may be the same at all members."""
         self._is_model_new = True
+        self._is_from_split = False  # see `Message`
         self._may_be_shared = False  # their digests show whether the members have a joint model
 
     def before_steps(self, *, is_planned: bool) -> None:
         """Offer a new model as the joint one, unless a checkpoint has brought a joint model."""
-        algorithm = self._algorithm
         if is_planned and self._is_model_new:
-            self._has_start = True
-            self._may_be_shared = True
-            if START not in algorithm.memory:
-                start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
-                algorithm.memory = algorithm.memory | {START: start}
+            self._ensure_start()
         self._is_model_new = False
+        self._is_from_split = False
+
+    def _ensure_start(self) -> None:
+        """Let the current weights stand in for a missing joint model."""
+        algorithm = self._algorithm
+        self._has_start = True
+        self._may_be_shared = True
+        if START not in algorithm.memory:
+            start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
+            algorithm.memory = algorithm.memory | {START: start}
 
     def drop(self) -> None:
         """Drop the joint model, because the model has changed outside the joint rounds."""
@@ -113,9 +121,33 @@ class JointModel:
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
         if start is not self._digested:
-            self._digest = self.round.digest()
+            self._digest = digest_of(self._algorithm.memory)
             self._digested = start
         return self._digest
+
+    def give_state(self, digest: str) -> memoryview:
+        """Return the joint state with this digest. Raises LearnerError (job)."""
+        if not digest or digest != self.digest:
+            raise LearnerError("job", "this peer has another joint model by now")
+        return joint_state.encode(self._algorithm.memory)
+
+    def take_state(self, command: TakeJointState, data: Buffer) -> None:
+        """Change to the others' joint state, between a turn and `encode`. Raises LearnerError.
+
+        The script's weights stay. The remainder takes the move of the base instead, so the next
+        message has this turn's steps, plus `own_share` · (old base − new base).
+        """
+        state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
+        self._ensure_start()
+        old_base = self.round.base()
+        remainder = self.remainder()
+        self.round.use_state(state)
+        new_base = self.round.base()
+        for block in self.round.blocks:
+            move = new_base.values(block) - old_base.values(block)
+            kernels.add_scaled(remainder[block.part], move, 1 - command.own_share)
+        self._algorithm.memory[REMAINDER] = torch.from_numpy(remainder)[None]
+        self._is_from_split = command.own_share > 0
 
     def encode(self, message: Vector, command: Encode) -> bytes | None:
         """Encode a message's changes. Return None unless the command names this joint model."""
@@ -132,7 +164,12 @@ class JointModel:
             return kernels.change_of(weights(block), remainder[block.part], *base.terms(block))
 
         return self.code.encode(
-            message, change, command.bits, bounds=bounds, is_last=command.is_last
+            message,
+            change,
+            command.bits,
+            bounds=bounds,
+            is_last=command.is_last,
+            is_from_split=self._is_from_split,
         )
 
     def _bounds_of(self, weights: Read) -> Floats:
@@ -215,6 +252,8 @@ class _JointMean(Mean):
     ) -> None:
         super().__init__(messages, weights, me=me, code=joint.code)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
+        ends_split = any(message.is_from_split for _, message in self.terms)
+        self.is_new_model = ends_split or not self.is_of_changes
         if self.is_of_changes:
             self.remainder = joint.remainder()
             self._base = joint.round.base()

@@ -148,7 +148,7 @@ def _name_in(form: Form) -> str:
 class _MeanOfCopies(Mean):
     """The `JointMean` of a peer and its neighbours. This peer's copy is the first."""
 
-    is_of_changes = True
+    is_new_model = False
 
     def __init__(
         self,

@@ -8,16 +8,21 @@ but mixes like an honest peer.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import replace
 
+import torch
+
 from learner.aggregation.pieces import Vector, dense, first_row
 from learner.algorithms.base import Algorithm
+from learner.algorithms.scaffold import Scaffold, are_possible_scalars
 from learner.attacks.live_attacker import Attacker
 from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.mixing import Difference, Mixer, Sent, as_if_current, with_step
 from learner.exchange.wire_format import WireFormat
+from learner.job.fields import HAS_GRADIENT, LOG_NORM
 from learner.job.forms import MinusOwnEarlier, Unweighted
 from learner.protocol.channel import Buffer, Received
 from learner.protocol.rounds import Meet, Mix, RunLocal
@@ -35,6 +40,10 @@ class PlainGossip:
         self._size = self._layout.values
         self._wire = WireFormat(job.gossip.wire, self._layout, seed=job.seed)
         self._mixer = Mixer(algorithm, self._size)
+        spans = dict(self._layout.spans())
+        # A derived class may give its scalars another meaning.
+        fields = (HAS_GRADIENT, LOG_NORM) if type(algorithm) is Scaffold else ()
+        self._checked_scalars = [spans[field] for field in fields]
         self._is_async = job.training.mode == "async"
         self._part = part
         self._pool = pool
@@ -99,7 +108,12 @@ class PlainGossip:
         """No-op: no message continues an earlier one."""
 
     def _read(self, payload: Buffer) -> Vector:
-        return self._wire.messages(payload, 1)[0]
+        """Decode a message. One with impossible scalars becomes NaN, and so is left out."""
+        message = self._wire.messages(payload, 1)[0]
+        scalars = [message[span].item() for span in self._checked_scalars]
+        if scalars and not are_possible_scalars(*scalars):
+            return torch.tensor(math.nan).expand(self._size)
+        return message
 
 
 def with_difference(

@@ -22,7 +22,6 @@ Rules kept here:
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import accumulate, pairwise
@@ -34,6 +33,7 @@ from torch import Tensor
 
 from learner.aggregation.pieces import Vector, shifted
 from learner.algorithms.joint import JointRound, JointScaffoldRound
+from learner.algorithms.scaffold import are_possible_scalars
 from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival
 from learner.exchange.level_code import Coded, Decoded, LevelCode, Read
@@ -45,7 +45,6 @@ from learner.kernels.loading import kernels
 from learner.protocol.channel import Buffer
 
 TRACKER_SHARE = 1 / 3  # the fraction of a message's bits that the tracker gets
-MAX_LOG_NORM = math.log(numpy.finfo(numpy.float32).max)
 
 
 class Changes(msgspec.Struct, array_like=True, frozen=True):
@@ -55,6 +54,7 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
     weights: Coded  # the changes of the weights
     tracker: Coded | None  # None if the message has no tracker
     bounds: bytes  # see `Message`; float32
+    is_from_split: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,6 +67,7 @@ class Message:
     # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
     # and 1 if the turn has left it as it was, or else 0.
     bounds: Floats | None = None
+    is_from_split: bool = False  # whether the changes have more than the steps of one turn
 
     @property
     def changes(self) -> Decoded:
@@ -108,6 +109,7 @@ class MessageCode:
         *,
         bounds: Floats | None = None,
         is_last: bool = False,
+        is_from_split: bool = False,
     ) -> bytes:
         """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
         exact = self._exact_of(message)
@@ -124,8 +126,10 @@ class MessageCode:
             bits *= 1 - TRACKER_SHARE
         coded, changes = self._levels.encode(change, bits, weights=self.weights_in(message))
         bounds_bytes = b"" if bounds is None else bounds.tobytes()
-        self._own = Message(changes, exact, tracker, bounds)
-        return msgspec.msgpack.encode(Changes(exact.tobytes(), coded, coded_tracker, bounds_bytes))
+        self._own = Message(changes, exact, tracker, bounds, is_from_split)
+        return msgspec.msgpack.encode(
+            Changes(exact.tobytes(), coded, coded_tracker, bounds_bytes, is_from_split)
+        )
 
     def weights_in(self, message: Vector) -> Read:
         """Return what reads the weights of this peer's message, without a copy."""
@@ -154,7 +158,7 @@ class MessageCode:
             return True
         has_tracker = self.exact_field(message.exact, HAS_GRADIENT).item()
         log_norm = self.exact_field(message.exact, LOG_NORM).item()
-        return has_tracker in (0, 1) and abs(log_norm) <= MAX_LOG_NORM
+        return are_possible_scalars(has_tracker, log_norm)
 
     def exact_field(self, exact: Floats, field: Field) -> Floats:
         """Return one field of a message's buffers and scalars."""
@@ -185,7 +189,7 @@ class MessageCode:
         # Deeply nested msgpack data cause a RecursionError.
         except (ValueError, msgspec.DecodeError, RecursionError):
             return None
-        return Message(weights, exact, tracker, bounds)
+        return Message(weights, exact, tracker, bounds, changes.is_from_split)
 
     def _exact_of(self, message: Vector) -> Floats:
         """Return a copy of a message's buffers and scalars."""

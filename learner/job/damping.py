@@ -47,6 +47,11 @@ class Scaling:
         """What each step is multiplied by."""
         return self.damping * self.rate_share if self.kind else 1.0
 
+    @property
+    def has_factors(self) -> bool:
+        """Whether it has factors that `after` can give. The margin is for rounding."""
+        return min(self.damping / MIN_DAMPING, self.rate_share / SGD_SHARE) > 0.999
+
     def after(self, cosine: float, overlap_share: float = 0.0) -> Scaling:
         """Return the next turn's scaling, from the cosine of the last two mean gradients."""
         if not self.kind:
@@ -79,7 +84,7 @@ def agreed(row: MixingRow, own: Scaling, others: Mapping[str, Scaling]) -> Scali
     # The factors begin at 1 when steps are first scaled. So a joiner that has trained alone has
     # none, and does not raise its partners'.
     first = Scaling(kind, 1.0, 1.0) if kind else Scaling()
-    known = [scaling for scaling in scalings if scaling.damping] or [first]
+    known = [scaling for scaling in scalings if scaling.has_factors] or [first]
     return Scaling(
         kind,
         fmean(scaling.damping for scaling in known),

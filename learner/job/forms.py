@@ -60,6 +60,30 @@ Compressed = ChangesOfJoint | ChangesOfCopy
 Form = Whole | TopKChanges | JointForm | CopyForm | MinusOwnEarlier | Unweighted
 
 
+# Two texts of `Announce.form`.
+WHOLE = "whole"
+OF_COPY = "copy "
+
+
+def text_of(form: Form) -> str:
+    """Write a form for `Announce.form`."""
+    match form:
+        case ChangesOfJoint(digest):
+            return digest
+        case ChangesOfCopy(name):
+            return OF_COPY + name
+    return WHOLE if form == WholeForJoint() else ""
+
+
+def form_in(text: str) -> Form:
+    """The inverse of `text_of`."""
+    if text.startswith(OF_COPY):
+        return ChangesOfCopy(text.removeprefix(OF_COPY))
+    if text == WHOLE:
+        return WholeForJoint()
+    return ChangesOfJoint(text) if text else Whole()
+
+
 @dataclass(frozen=True, slots=True)
 class MixingRow:
     """How one peer mixes in one round: the weight and the form of each message, by sender."""

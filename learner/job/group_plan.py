@@ -2,7 +2,7 @@
 
 Before each exchange, every member tells its partners its `MemberState`. No member coordinates: each
 decides by the same rule from the same states. Members that have heard different states choose
-different forms or spans. They then lose an exchange, but no training.
+different forms or spans. They then lose an exchange, and `learner.job.agreement` reunites them.
 
 In a network without a joint model, each member plans for itself, from its neighbours' states.
 """
@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import math
 import zlib
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 
+from learner.job.agreement import Agreement, agreement_at
 from learner.job.forms import (
     ChangesOfCopy,
     ChangesOfJoint,
@@ -25,31 +27,15 @@ from learner.job.forms import (
     WholeForCopy,
     WholeForJoint,
 )
-from learner.job.planning import Owner, Plan, Workload, last_bits, plan_exchange
+from learner.job.member_state import MemberState, credible, has_impossible_times
+from learner.job.planning import Plan, Workload, last_bits, plan_exchange
 from learner.job.plans import Turn, can_overlap, next_turn
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 
-
-@dataclass(frozen=True, slots=True)
-class MemberState:
-    """What a member knows before exchange `round`. The note `Conditions` carries these fields, and
-    describes them. A fixed plan needs no measurements."""
-
-    round: int
-    overlap: int
-    base: str
-    group: int
-    follows_plan: bool
-    copies: Mapping[str, str]
-    wants_copies: bool
-    times: Owner = Owner(0.0, 0.0)  # noqa: RUF009 (frozen)
-    rates: Mapping[str, float] = field(default_factory=dict)
-    lacks_kernels: bool = False
-
-    def copy_of(self, member: str) -> str:
-        """Name the kept copy of a member's weights. The joint model stands in for a missing one."""
-        return self.copies.get(member, self.base)
+# Members that do not all reach each other, as after a block, can share neither a joint model nor a
+# span. So many exchanges are tolerated, because links come up one by one after a join or a split.
+MAX_PARTIAL_EXCHANGES = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,12 +46,24 @@ class Decision:
     bits: float = 0.0  # for each weight in that message; 0 if it is not compressed
     next_turn: Turn = field(default_factory=Turn)
     slowest: str = ""  # the member whose line is clearly the slowest
-    is_clique: bool = True  # whether each member has named all others as its partners
+    # For how many successive exchanges the members have named different groups.
+    partial_exchanges: int = 0
+    agreement: Agreement | None = None  # if changes of a joint model are sent
+    disbelieved: tuple[str, ...] = ()  # the members whose times several others contradict
     wants_copies: bool = False  # whether this peer would send changes of its copy
     keeps_copies: bool = False  # whether this peer or a neighbour would
     # The peers with which this peer exchanges; None for its neighbours in the job's graph.
     partners: tuple[str, ...] | None = None
     own: MemberState | None = field(default=None, compare=False)  # as the partners know it
+
+    @property
+    def sits_out(self) -> bool:
+        """Whether this peer has partners, but exchanges nothing with them this time."""
+        return self.partners == ()
+
+    def sitting_out(self) -> Decision:
+        """Exchange nothing, but keep the turn that the partners expect."""
+        return replace(self, form=Whole(), bits=0.0, partners=())
 
     def needs_kernels(self, *, is_with_all: bool) -> bool:
         """Whether this exchange may be more than plain gossip. A neighbour that plans for itself
@@ -130,8 +128,11 @@ def decide(
     """
     own = states[me]
     shortest_turn = next_turn(job, Plan(), overlap=own.overlap, rounds_left=rounds_left)
-    # A partner heads for a later exchange, as after a join. Catch up with it, and exchange nothing.
-    if is_with_all and any(state.round > own.round for state in states.values()):
+    # As many partners head for a later exchange, as after a join. Catch up, and exchange nothing.
+    counts = Counter(state.round for state in states.values())
+    if is_with_all and any(
+        counts[later] >= counts[own.round] for later in counts if later > own.round
+    ):
         return Decision(next_turn=shortest_turn, partners=())
     states = {member: state for member, state in states.items() if state.round == own.round}
     # Neighbours that plan separately could not agree on a span.
@@ -141,7 +142,12 @@ def decide(
         can_compress=not any(state.lacks_kernels for state in states.values()),
     )
     bits, turn = _plan(job, workload, states, me=me, rounds_left=rounds_left)
-    gossip = Decision(next_turn=turn, slowest=_slowest(states), own=own)
+    gossip = Decision(
+        next_turn=turn,
+        slowest=_slowest(credible(states)),
+        disbelieved=_disbelieved(states),
+        own=own,
+    )
     others = {member: state for member, state in states.items() if member != me}
 
     if not is_with_all:
@@ -155,22 +161,41 @@ def decide(
             return replace(gossip, form=ChangesOfCopy(name), bits=bits)
         return gossip
 
-    if bits and own.base and all(state.base == own.base for state in others.values()):
-        bits = bits if rounds_left else last_bits(bits)
-        return replace(gossip, form=ChangesOfJoint(own.base), bits=bits, partners=tuple(others))
-    # Members that do not all average with each other, as after an owner has blocked a peer, can
-    # share neither a joint model nor a span. The first such exchange is tolerated, because the
-    # states may only have been sent before a member joined.
-    gossip = replace(gossip, is_clique=all(state.group == own.group for state in others.values()))
-    if not (gossip.is_clique or last.is_clique):
+    if any(state.group != own.group for state in others.values()):
+        gossip = replace(gossip, partial_exchanges=last.partial_exchanges + 1)
+    agreement = agreement_at(me, states)
+    do_all_agree = agreement is not None and agreement.holders == states.keys()
+    if agreement and (do_all_agree or gossip.partial_exchanges <= MAX_PARTIAL_EXCHANGES):
+        # Only the holders' states are sure to have reached all members in time.
+        of_holders = {member: states[member] for member in agreement.holders}
+        joint_bits, turn = _plan(job, workload, of_holders, me=me, rounds_left=rounds_left)
+        if joint_bits:
+            joint = replace(
+                gossip,
+                form=ChangesOfJoint(agreement.digest),
+                bits=joint_bits if rounds_left else last_bits(joint_bits),
+                next_turn=turn,
+                agreement=agreement,
+                partners=tuple(sorted(agreement.members - {me})),
+            )
+            return joint if me in agreement.members else joint.sitting_out()
+    if gossip.partial_exchanges > 1:  # the first time, a state may only be older than a join
         return replace(gossip, next_turn=shortest_turn)
     return replace(gossip, form=WholeForJoint(), partners=tuple(others)) if bits else gossip
+
+
+def _disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:
+    """Of two members that contradict each other, neither is blamed."""
+    members = sorted(states) if len(states) > 2 else []
+    return tuple(member for member in members if has_impossible_times(member, states))
 
 
 def _plan(
     job: Job, workload: Workload, states: Mapping[str, MemberState], *, me: str, rounds_left: int
 ) -> tuple[float, Turn]:
-    """Return the bits per weight for this peer (0 for no compression), and the next turn."""
+    """Return the bits per weight for this peer (0 for no compression), and the next turn. A peer
+    without a state gets the fewest bits of any member."""
+    states = credible(states)
     members = sorted(states)
     notes = states.values()
     owners = [replace(states[member].times, rate=_rate_of(member, notes)) for member in members]
@@ -190,9 +215,10 @@ def _plan(
     else:
         plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
 
-    overlap = max(note.overlap for note in notes)
+    overlap = min(job.plan.overlap, max(note.overlap for note in notes))
     turn = next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
-    return plan.bits[members.index(me)] if plan.bits else 0.0, turn
+    bits = dict(zip(members, plan.bits, strict=False))
+    return bits.get(me, min(plan.bits, default=0.0)), turn
 
 
 def _rate_of(sender: str, notes: Collection[MemberState]) -> float:

@@ -16,13 +16,15 @@ from learner.exchange.copies import Copies
 from learner.exchange.interface import NO_PAYLOAD
 from learner.exchange.peer import GossipExchange
 from learner.job import damping
+from learner.job.agreement import Agreement, History
 from learner.job.forms import MixingRow
-from learner.job.group_plan import Decision, MemberState, decide, group_digest
+from learner.job.group_plan import Decision, decide, group_digest
 from learner.job.lags import Lags
+from learner.job.member_state import MemberState
 from learner.job.plans import UNPLANNED, has_joint_model, workload_of
 from learner.lab.rounds import Lockstep
 from learner.lab.weights import Round
-from learner.protocol.rounds import Encode, Mix, RunLocal
+from learner.protocol.rounds import Encode, Mix, RunLocal, TakeJointState
 from learner.script.trainer import ScriptTrainer
 from learner.session.local_model import take_steps
 
@@ -39,6 +41,8 @@ class _Peer:
         self.decision = Decision()
         self.message = NO_PAYLOAD
         self.scaling = damping.Scaling()  # as it is announced
+        self.history = History(0)
+        self.in_reach: list[str] = []  # the members whose states it has got
         self.begin_turn(1)
 
     def begin_turn(self, first_round: int) -> None:
@@ -50,6 +54,7 @@ class _Peer:
     def state(self, partners: Sequence[_Peer]) -> MemberState:
         """Return what this peer tells its partners before its next exchange."""
         trainer = self.algorithm.trainer
+        is_last = self.exchange_round == self.algorithm.settings.training.rounds
         return MemberState(
             self.exchange_round,
             self.turn.overlap,
@@ -58,7 +63,15 @@ class _Peer:
             isinstance(trainer, ScriptTrainer) and trainer.follows_plans,
             self.exchange.neighbours.names,
             self.decision.wants_copies,
+            partners=frozenset(peer.name for peer in partners),
+            refused=self.history.refused(is_last=is_last),
         )
+
+    def enter(self, agreement: Agreement, state: memoryview) -> None:
+        """Take a holder's joint state."""
+        completed = self.exchange_round - self.turn.span
+        share = self.history.own_share(agreement.holders, round=completed)
+        self.exchange.joint.take_state(TakeJointState(agreement.digest, share), state)
 
     def served(self) -> memoryview:
         """Return the bytes for a receiver. With top-k that is the whole copy, which also suits a
@@ -105,7 +118,10 @@ class RealExchanges(Lockstep):
         super()._bootstrap(peer, newcomers)
         self._peers[peer] = _Peer(peer, self.groups[peer])
         self._peers[peer].exchange.on_model_replaced()
+        self._peers[peer].history.on_model_replaced(self.round - 1)
         self._peers[peer].begin_turn(self.round)
+        for other in self._peers:
+            other.history.on_restarted(self._peers[peer].name)
 
     def _train_turn(self, peer: _Peer) -> None:
         """Let a peer take its steps."""
@@ -141,6 +157,12 @@ class RealExchanges(Lockstep):
                 rounds_left=rounds_left,
                 last=peer.decision,
             )
+            peer.in_reach = [other.name for other in partners[peer]]
+            if (agreement := decision.agreement) and peer.name in agreement.entrants:
+                holder = self._peers[int(min(agreement.holders))]
+                state = holder.exchange.joint.give_state(agreement.digest)
+                self.bytes_sent[holder.number] += len(state)
+                peer.enter(agreement, state)
             command = Encode(self.round, decision.form, decision.bits, not rounds_left, peer.name)
             form, peer.message = peer.exchange.encode(command)
             peer.decision = replace(decision, form=form)
@@ -161,7 +183,7 @@ class RealExchanges(Lockstep):
         for peer in due:
             for number in graph.rows[peer.number]:
                 sender = self._peers[number]
-                is_sent = sender.exchange_round == self.round and sender.decision.partners != ()
+                is_sent = sender.exchange_round == self.round and not sender.decision.sits_out
                 if not (is_sent and peer.decision.can_mix(sender.name, sender.decision.form)):
                     missing.add((peer.number, number))
         return graph.without(missing, push=self._job.traits.pushes)
@@ -195,6 +217,13 @@ class RealExchanges(Lockstep):
         )
         command, payload = Mix.of_row(self.round, row, received, me=peer.name, scaling=scaling)
         peer.exchange.apply(command, tuple(map(memoryview, payload)))
+        peer.history.after_exchange(
+            peer.decision.agreement,
+            round=self.round,
+            trained_rounds=0 if lags[peer.name] else peer.turn.span,
+            in_reach=peer.in_reach,
+            mixed=received,
+        )
 
     def _is_complete(self) -> bool:
         """Whether all present peers are neighbours, and no cut divides them."""

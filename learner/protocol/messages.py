@@ -52,6 +52,8 @@ from learner.protocol.rounds import (
     Contribution,
     Encode,
     Encoded,
+    GiveJointState,
+    JointStateMoved,
     KernelsLoaded,
     LoadKernels,
     LocalDone,
@@ -62,6 +64,7 @@ from learner.protocol.rounds import (
     RanAhead,
     RunAhead,
     RunLocal,
+    TakeJointState,
 )
 from learner.protocol.scripts import AwaitScript, ScriptAttached, ScriptTold, TellScript
 from learner.protocol.sums import DescribeJoint, SumCommand, SumReply, Term
@@ -108,10 +111,12 @@ __all__ = [
     "Failed",
     "Finish",
     "Finished",
+    "GiveJointState",
     "GoOn",
     "HashModel",
     "Import",
     "Imported",
+    "JointStateMoved",
     "Judge",
     "Judged",
     "KernelsLoaded",
@@ -142,6 +147,7 @@ __all__ = [
     "ScriptTold",
     "Snapshot",
     "SnapshotTaken",
+    "TakeJointState",
     "TakeTotal",
     "TellScript",
     "Working",
@@ -185,19 +191,28 @@ Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
     | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
     | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
-    | CompareRecords | MeanCommand | Encode | LoadKernels
+    | CompareRecords | MeanCommand | Encode | LoadKernels | GiveJointState | TakeJointState
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
     | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
-    | KernelsLoaded
+    | KernelsLoaded | JointStateMoved
 )  # fmt: skip
 Message = Command | Reply
 
 # Commands that do not change the state of a round, and are allowed during one.
-LOOKS = (Snapshot, Evaluate, Export, HashModel, SaveCheckpoint, TellScript, DescribeJoint)
+LOOKS = (
+    Snapshot,
+    Evaluate,
+    Export,
+    HashModel,
+    SaveCheckpoint,
+    TellScript,
+    DescribeJoint,
+    GiveJointState,
+)
 
 _KINDS: dict[str, type[Any]] = {cls.__name__: cls for cls in get_args(Message)}
 # The fields that hold dataclasses, which msgpack delivers as maps, and their types.

@@ -92,6 +92,26 @@ class KernelsLoaded:
 
 
 @dataclass(frozen=True, slots=True)
+class GiveJointState:
+    """Return the joint state with this digest, as the payload of JointStateMoved."""
+
+    digest: str
+
+
+@dataclass(frozen=True, slots=True)
+class TakeJointState:
+    """Before Encode, change to the joint state in the payload. Answered by JointStateMoved."""
+
+    digest: str  # which the state must have
+    own_share: float  # see `learner.job.agreement.History.own_share`
+
+
+@dataclass(frozen=True, slots=True)
+class JointStateMoved:
+    """The reply to GiveJointState and TakeJointState."""
+
+
+@dataclass(frozen=True, slots=True)
 class Encode:
     """Encode the message of a planned round. Answered by Encoded."""
 

@@ -334,11 +334,24 @@ class Session:
 
     def encode(self, command: messages.Encode, payload: Received) -> Answer:
         """Encode the round's message as the command asks, in a job that can have a plan."""
-        if self._gossip is None:
-            raise LearnerError("job", "Encode needs a job that can have a plan")
         self._pauses.begin_work()
-        form, message = self._gossip.encode(command)
+        form, message = self._planned.encode(command)
         return messages.Encoded(form, self._pauses.worked_s), message
+
+    def give_joint_state(self, command: messages.GiveJointState, payload: Received) -> Answer:
+        return messages.JointStateMoved(), self._planned.joint.give_state(command.digest)
+
+    def take_joint_state(self, command: messages.TakeJointState, payload: Received) -> Answer:
+        self._planned.joint.take_state(
+            command, payload[0] if isinstance(payload, tuple) else payload
+        )
+        return messages.JointStateMoved(), NO_PAYLOAD
+
+    @property
+    def _planned(self) -> GossipExchange:
+        if self._gossip is None:
+            raise LearnerError("job", "this command needs a job that can have a plan")
+        return self._gossip
 
     @property
     def _base(self) -> str:

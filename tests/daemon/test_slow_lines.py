@@ -46,7 +46,7 @@ class Lines:
                         self.seconds.get(other, 0) * self.up[other],
                     )
                     await trio.sleep(share * slower_s / pieces)
-                    progress(piece + 1, pieces)
+                    progress((piece + 1) * len(answer[1]) // pieces, len(answer[1]))
             finally:
                 self.down[me] -= down
                 self.up[other] -= up

@@ -18,11 +18,13 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
 
 import trio
 
 from daemon.job.exchange.inbox import Inbox, Received
+from daemon.job.exchange.pauses import Pauses
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.life import State
 from daemon.job.state.local_peer import LocalPeer
@@ -86,6 +88,11 @@ class Gathering:
         """Whether this peer or the neighbour finds their connection too slow for a round."""
         return peer in self._slow or self._local.view.is_slow(peer)
 
+    def mark_slow(self, peers: Collection[str], number: int) -> None:
+        """Another download has shown in round `number` that these connections are too slow."""
+        for peer in peers:
+            self._slow.add(peer, number)
+
     def forget(self, peer: str) -> None:
         """Forget that a neighbour was late or slow. It has left, and may return over a faster
         connection.
@@ -102,18 +109,26 @@ class Gathering:
         # beginning later than this peer. So its silence counts only from `began`.
         state = view.state(peer)
         awaits_start = number == 1 and state is not None and state.life is State.WAITING
-        heard_at = began if awaits_start else view.heard_at(peer)
+        heard_at = max(began, view.heard_at(peer)) if awaits_start else view.heard_at(peer)
         is_heard = trio.current_time() < heard_at + SILENT_S
         return is_heard and view.may_announce(peer, self._run, number)
 
+    async def await_announcements(self, peers: Collection[str], number: int) -> None:
+        """Wait until these neighbours have trained round `number`, or will not."""
+        began = trio.current_time()
+        while any(self.may_announce(peer, number, began) for peer in peers):
+            with trio.move_on_after(CHECK_S):
+                await self._local.changed()
+
     async def gather(
-        self, number: int, partners: tuple[str, ...], local_s: float
+        self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None = None
     ) -> dict[str, Received]:
         """Return the messages of round `number` that arrive in time, by partner. Partners whose
         messages are missing are told so. `local_s` is the duration of this round's local training.
+        Paused partners are awaited only with `pauses`.
         """
         try:
-            await self._wait(number, partners, local_s)
+            await self._wait(number, partners, local_s, pauses)
         finally:
             self._local.progress.waits.wait_for((), trio.current_time())
         received = {}
@@ -124,7 +139,9 @@ class Gathering:
                 self._slow.forget(peer)  # a connection that delivers in time is fast
         return received
 
-    async def _wait(self, number: int, partners: tuple[str, ...], local_s: float) -> None:
+    async def _wait(
+        self, number: int, partners: tuple[str, ...], local_s: float, pauses: Pauses | None
+    ) -> None:
         """Wait until all messages of round `number` are here, or no missing message is worth
         waiting for.
         """
@@ -156,6 +173,8 @@ class Gathering:
                 for peer in missing
             )
             if not may_any_arrive:
+                if pauses and await pauses.wait(partial(self._unannounced, missing, number)):
+                    continue
                 break
             # Record for whose training this peer waits. Then sleep until something changes, or
             # until the next check; check sooner while a link is down.
@@ -172,6 +191,9 @@ class Gathering:
         for peer in missing:
             self._local.view.on_missing(peer, number)
             self._continue_without(peer, number, durations_s)
+
+    def _unannounced(self, peers: Sequence[str], number: int) -> list[str]:
+        return [peer for peer in peers if self._local.view.announced(peer, number) is None]
 
     def _may_arrive(
         self, peer: str, number: int, durations_s: Mapping[str, float], began: float, now: float

@@ -150,8 +150,9 @@ class Gathered:
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
     # Peers whose updates are in a secure sum, and so are not in `received`.
     summed: tuple[str, ...] = ()
-    # Time spent waiting for a group for a secure sum; it does not count as time of the round.
+    # The wait for a paused partner, or for a secure sum's group. It is no time of the round.
     idle_s: float = 0.0
+    sits_out: bool = False  # see `learner.job.agreement`
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
     scaling: Scaling = field(default_factory=Scaling)  # of the steps, as the partners have agreed

@@ -46,6 +46,7 @@ from daemon.job.processes.learner_process import Learner
 from daemon.job.state.gate import AllowedMessages
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import Note
+from gossipd.messages import NO_MESSAGE, Message
 from learner.job.damping import Scaling
 from learner.job.plans import UNPLANNED, Turn
 from learner.job.settings import Job
@@ -139,6 +140,14 @@ class PlansTurns(Protocol):
 
     turn: Turn  # the current one, set by `Exchange.before_training`
 
+    @property
+    def warning(self) -> Message:
+        """Names the members that keep disturbing the plan."""
+
+    @property
+    def joint_partners(self) -> tuple[str, ...]:
+        """After `encode`: the linked members with which this peer makes the next joint model."""
+
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """Return the message to send, from the learner's reply to the turn. Raises LearnerFailed,
         LearnerDied."""
@@ -148,6 +157,8 @@ class NoPlan:
     """The constant plan: turns of one round, whose messages are sent as they are."""
 
     turn = UNPLANNED
+    warning = NO_MESSAGE
+    joint_partners: tuple[str, ...] = ()
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         return message

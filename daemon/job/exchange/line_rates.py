@@ -32,7 +32,9 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
-PLANNING = AllowedMessages(streams=(PROBE,), notes=(Conditions,))  # what a plan adds to a job
+STATE = "state"  # the stream of `joint_states`; a version is the number of an exchange
+# What a plan adds to a job.
+PLANNING = AllowedMessages(streams=(PROBE, STATE), notes=(Conditions,))
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
 # takes at least PROBE_S, which is long enough to tell the rate. A probe is given up after

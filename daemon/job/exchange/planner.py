@@ -11,8 +11,8 @@ Rules kept here:
 - the plan costs no wait of its own, except for the partners' notes. A note is sent when a turn
   begins. If the base is not known yet then, the note is sent after the turn's steps;
 - only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
-- a member whose partner heads for a later exchange, as after a join, exchanges nothing. It takes
-  the shortest turns until it has reached that number, and the partner waits for it;
+- a member that is out of step, as after a join, ends its turn with the others' next exchange. If it
+  lacks their joint model, it enters as `learner.job.agreement` describes;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
 - with a partner that plans nothing, such as an older release, all rounds run as without a plan.
@@ -20,32 +20,45 @@ Rules kept here:
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Collection, Mapping
 from dataclasses import replace
-from statistics import median_low
+from functools import partial
 
 import trio
 
 from daemon.job.exchange.gathering import CHECK_S, Gathering
-from daemon.job.exchange.interface import Setup
-from daemon.job.exchange.line_rates import KEPT, LineRates
-from daemon.job.exchange.work_time import WorkTime
+from daemon.job.exchange.inbox import Received
+from daemon.job.exchange.interface import Setup, Trained
+from daemon.job.exchange.joint_states import JointStates
+from daemon.job.exchange.line_rates import LineRates
+from daemon.job.exchange.links_to_all import (
+    await_first_links,
+    choose_graph,
+    link_with_all,
+    unlinked,
+)
+from daemon.job.exchange.own_times import OwnTimes
+from daemon.job.exchange.partner_notes import PartnerNotes, state_in, unlinked_pairs
+from daemon.job.exchange.pauses import Pauses
+from daemon.job.exchange.troubles import Troubles
+from daemon.job.life import State
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.state.messages import Conditions
 from daemon.job.state.neighbours import tolerated_lead
 from daemon.job.state.waiting import MIN_RATE, WaitsForAll
 from gossipd.api.metrics import ExchangePlan
-from learner.job.forms import ChangesOfCopy, ChangesOfJoint, Compressed, Form, Whole, WholeForJoint
-from learner.job.group_plan import Decision, MemberState, decide, group_digest
-from learner.job.planning import MIN_MESSAGE_BYTES, Owner
+from gossipd.messages import Message
+from learner.job.agreement import Agreement, History
+from learner.job.forms import Compressed, Whole
+from learner.job.group_plan import Decision, decide, group_digest
+from learner.job.planning import MIN_MESSAGE_BYTES, Plan
 from learner.job.plans import (
     UNPLANNED,
     Turn,
     has_joint_model,
     max_span,
     may_have_plan,
-    topology_for,
+    next_turn,
     workload_of,
 )
 from learner.job.sections.plan import DAMPING_SINCE, PLANS_SINCE
@@ -58,34 +71,11 @@ from learner.protocol.messages import (
     LocalDone,
     Mixed,
     ScriptTold,
+    TakeJointState,
     TellScript,
 )
 from overlay.identity.ids import short
-
-# How long a round waits for the further links that a plan needs.
-LINKS_S = 5.0
-# Two texts of `Announce.form`.
-WHOLE = "whole"
-OF_COPY = "copy "
-
-
-def text_of(form: Form) -> str:
-    """Write a form for `Announce.form`."""
-    match form:
-        case ChangesOfJoint(digest):
-            return digest
-        case ChangesOfCopy(name):
-            return OF_COPY + name
-    return WHOLE if form == WholeForJoint() else ""
-
-
-def form_in(text: str) -> Form:
-    """The inverse of `text_of`."""
-    if text.startswith(OF_COPY):
-        return ChangesOfCopy(text.removeprefix(OF_COPY))
-    if text == WHOLE:
-        return WholeForJoint()
-    return ChangesOfJoint(text) if text else Whole()
+from overlay.transfer.data_link import Blob, FetchFailed
 
 
 class Planner:
@@ -108,41 +98,53 @@ class Planner:
         self.exchange_round = 0  # the last round of a planned turn, or 0
         # The first turn covers the rounds whose steps a checkpoint has not mixed yet.
         self.decision = Decision(next_turn=Turn(configured.resumed_span))
-        self.waited_s = 0.0  # for the partners' conditions, in this turn
+        self.waited_s = 0.0  # for the partners' conditions and a joint state, in this turn
+        self.pauses = Pauses(setup.local, setup.job.peers_needed)
+        self._notes = PartnerNotes(setup.local, run=setup.run, rounds=setup.job.training.rounds)
+        self._history = History(configured.round)
+        self._states = JointStates(setup, min_rate=MIN_RATE)
+        self._troubles = Troubles(setup.local)
+        self._times = OwnTimes()
         self._is_with_all = True  # false if only neighbours in the graph exchange
-        self._conditions_of: dict[str, Conditions] = {}  # the newest ones, by neighbour
         self._own_conditions: Conditions | None = None  # as they were sent last
-        # The next six attributes are the values for this peer's next conditions.
-        #
+        self._mixed_with: Collection[str] = ()  # in the last exchange
+        self._turn_began = 0.0
         # The digest of the joint model: '' if there is none, None while only the learner knows it.
         self._base: str | None = None
         # By peer: the name of the copy of its model that the learner keeps.
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False  # whether the learner can take turns with a span and an overlap
-        self._steps_s: deque[float] = deque(maxlen=KEPT)  # recent training times per round
-        # The time for encoding and mixing, in exchanges with compressed changes.
-        self._work = WorkTime()
-        self._whole_work = WorkTime()  # the same time in exchanges with whole messages
-        # How long the learner took to encode the last message.
-        self._encode_s = 0.0
+        self._encode_s = 0.0  # of the last message
         self._has_kernels: bool | None = None  # None until they are first needed
+
+    @property
+    def warning(self) -> Message:
+        """See `PlansTurns`."""
+        return self._troubles.warning
+
+    @property
+    def joint_partners(self) -> tuple[str, ...]:
+        """See `PlansTurns`."""
+        links = self._local.overlay.links
+        return tuple(peer for peer in self.decision.partners or () if peer in links)
 
     @property
     def lead(self) -> int:
         """How many rounds neighbours may be apart. That is more than 1 if the graph changes from
         round to round, and if round numbers jump by a span."""
-        spans = [min(note.span, max_span(self._job)) for note in self._conditions_of.values()]
+        spans = [min(note.span, max_span(self._job)) for note in self._notes.newest.values()]
         of_graph = tolerated_lead(self._local.overlay.graph.topology.period)
         return max(of_graph, self.decision.next_turn.span, self.turn.span, *spans)
 
     @property
     def may_compress(self) -> bool:
         """Whether a message may be compressed, which it is only after conditions have travelled."""
-        return bool(self._own_conditions or self._conditions_of)
+        return bool(self._own_conditions or self._notes.newest)
 
     def is_ahead(self, peer: str) -> bool:
-        """Whether a partner heads for a later exchange, so that it will not announce this one."""
-        return self.turn.is_planned and self._exchange_of(peer) > self.exchange_round
+        """Whether a partner may head for a later exchange, and then will not announce this one."""
+        is_later = self._notes.exchange_of(peer) > self.exchange_round
+        return self.turn.is_planned and (is_later or peer in self._notes.impossible)
 
     def metrics(self) -> ExchangePlan | None:
         """Describe this exchange's plan for the metrics; None if it is the same as
@@ -160,20 +162,40 @@ class Planner:
 
     def on_conditions(self, peer: str, note: Conditions) -> None:
         """Keep a neighbour's newest conditions."""
-        if peer not in self._conditions_of:  # it may not have been listening before
+        if not self._notes.has_heard(peer):  # it may not have been listening before
             self.send_conditions([peer])
         if self._may_have_plan:
-            self._conditions_of[peer] = note
+            self._notes.add(peer, note)
 
     def forget(self, peer: str) -> None:
         """Forget the conditions of a neighbour that is gone or has restarted."""
-        self._conditions_of.pop(peer, None)
+        self._notes.forget(peer)
+        state = self._local.view.state(peer)
+        if state is not None and state.life is State.STARTING:
+            self._history.on_restarted(peer)
+            self.send_conditions([peer])  # so that its first turn is in step
 
     def begin_anew(self) -> None:
-        """Forget the last decision and the base, because this peer's model or round has jumped."""
+        """Forget the last decision and the base, because this peer's round has jumped."""
         self.decision = Decision()
-        self._base = None
         self.exchange_round = 0
+        self._base = None
+        self._own_conditions = None
+        self._mixed_with = ()
+
+    def on_model_replaced(self) -> None:
+        """Like `begin_anew`, with another model."""
+        self.begin_anew()
+        self._history.on_model_replaced(self._local.progress.position.round)
+
+    async def give_state(self, peer: str, number: int) -> Blob:
+        """Return the joint state for an entrant of exchange `number`. Raises FetchFailed."""
+        own = self._own_conditions
+        if own is None or own.round != number:
+            raise FetchFailed(f"this peer does not head for exchange {number}")
+        if short(peer) not in own.partners or short(peer) in own.refused:
+            raise FetchFailed(f"you are no partner in exchange {number}")
+        return await self._states.give(own.base, number)
 
     # The steps of a turn.
 
@@ -181,16 +203,21 @@ class Planner:
         """Begin the turn whose first round is `number`."""
         if not self._may_have_plan:
             return
+        self.pauses.begin_turn()
+        self._turn_began = trio.current_time()
         # Step 1: decide whether this turn is planned, and open the links that it needs.
         has_plan = self._setup.has_plan()
         self._is_with_all = has_joint_model(self._job, len(self._local.overlay.graph.learners()))
         # A tiny message is never compressed, but a round still waits for its sender's slow line.
         size = self._workload.whole_bytes
         is_planned = has_plan and (size >= MIN_MESSAGE_BYTES or self._job.plan.is_fixed)
-        await self._link_with_all(
-            (is_planned or self._setup.mixes_with_all()) and self._is_with_all
-        )
-        self._choose_graph()
+        mixes_with_all = self._setup.mixes_with_all()
+        needs_links = (is_planned or mixes_with_all) and self._is_with_all
+        await link_with_all(self._local, self._job, is_wanted=needs_links)
+        if is_planned and needs_links and number == 1 and not self.turn.is_planned:
+            await await_first_links(self._local)
+        if mixes_with_all:
+            choose_graph(self._local, self._job)
         # All links share this peer's line, so each transfer needs only its part of MIN_RATE.
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
@@ -207,12 +234,24 @@ class Planner:
         # Step 3: begin the turn, but do not let it reach beyond the run's last round. Measure the
         # lines, and send the conditions now if the base is known, so that they travel during
         # training.
+        if not self._mixed_with and self._is_with_all and self._workload.can_span:
+            turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
         if not self._job.plan.is_fixed and self._all_speak(DAMPING_SINCE):
             await self.rates.probe(self._partners())
         if self._base is not None:
             self._publish_conditions(self._base)
+
+    def _turn_of_others(self, number: int) -> Turn | None:
+        """Return the turn from round `number` towards the partners' next exchange, if known."""
+        note = self._notes.most_common(self._partners(), from_round=number)
+        if note is None:
+            return None
+        span = min(note.span, note.round - number + 1)
+        plan = Plan(rounds=span, overlap=min(note.overlap, self._job.plan.overlap))
+        rounds_left = self._last_round - number + 1
+        return next_turn(self._job, plan, overlap=self.turn.overlap, rounds_left=rounds_left)
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """After a turn's steps, agree with the partners on the form of the messages, and return
@@ -222,31 +261,45 @@ class Planner:
             return message
         began = trio.current_time()
         self._follows_plan = done.follows_plan
-        # Step 1: record the training time per round. A script that has ended takes no time any
-        # more.
-        if done.steps:
-            self._steps_s.append((done.step_s * done.steps or done.seconds) / self.turn.span)
-        elif done.ended:
-            self._steps_s.clear()
-        # Step 2: send this peer's conditions if that has not happened yet, wait for the partners'
-        # conditions, and decide.
+        self._times.on_steps(done, self.turn.span)
         if self._base is None:  # `begin` could not send them without the base
             self._copy_names = done.copy_names
             self._publish_conditions(done.base)
         decision = self._decide(await self._await_conditions())
         self.waited_s = trio.current_time() - began
 
-        # Step 3: let the learner encode the message. The form must say what was really encoded.
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
             decision = decision.as_plain_gossip()
-        is_last = self.exchange_round == self._last_round
         me = self._local.overlay.my_id
+        agreement = decision.agreement
+        if agreement and me in agreement.entrants and not await self._enter(agreement):
+            decision = decision.sitting_out()
+        if agreement and decision.sits_out:  # stay in step with the holders
+            await self._gathering.await_announcements(agreement.holders, self.exchange_round)
+
+        # The form must say what was really encoded.
+        is_last = self.exchange_round == self._last_round
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, me)
         encoded, message = await self._setup.learner.call(command, Encoded)
         self.decision = replace(decision, form=encoded.form)
         self._encode_s = encoded.seconds
         self._base = None  # the mixing will change the joint model
         return message
+
+    async def _enter(self, agreement: Agreement) -> bool:
+        """Fetch the joint state, from the quickest holder first. Returns whether it has arrived."""
+        began = trio.current_time()
+        rates = self.rates.of(agreement.holders)
+        holders = sorted(agreement.holders, key=lambda peer: (-rates.get(peer, 0.0), peer))
+        share = self._history.own_share(holders, round=self._local.progress.position.round)
+        command = TakeJointState(agreement.digest, share)
+        try:
+            return await self._states.take(command, holders, self.exchange_round)
+        except trio.TooSlowError:
+            self._gathering.mark_slow(holders, self.exchange_round)
+            return False
+        finally:
+            self.waited_s += trio.current_time() - began
 
     async def _load_kernels(self) -> bool:
         """Return whether the learner can compress. If not, the next conditions say so."""
@@ -260,17 +313,27 @@ class Planner:
                 self._has_kernels = True
         return self._has_kernels
 
-    def on_mixed(self, mixed: Mixed) -> None:
+    def on_mixed(self, mixed: Mixed, trained: Trained, received: Mapping[str, Received]) -> None:
         """Keep what the next conditions say about this exchange."""
         if not self.turn.is_planned:
             return
-        work_s = self._encode_s + mixed.seconds
-        if isinstance(self.decision.form, Compressed):
-            self._work.add(work_s)
-            self._whole_work.on_unused()
-        else:
-            self._whole_work.add(work_s)
-            self._work.on_unused()
+        assert trained.message is not None
+        is_compressed = isinstance(self.decision.form, Compressed)
+        self._times.on_work(self._encode_s + mixed.seconds, is_compressed=is_compressed)
+        smallest_bytes = min((len(message.vectors) for message in received.values()), default=0)
+        self._times.on_turn(
+            trio.current_time() - self._turn_began,
+            min(smallest_bytes, len(trained.message.message)),
+        )
+        self._mixed_with = tuple(received)
+        self._history.after_exchange(
+            self.decision.agreement,
+            round=trained.round,
+            trained_rounds=0 if trained.is_idle else self.turn.span,
+            in_reach=self._local.view.states().keys() & self._local.overlay.links.keys(),
+            mixed=received,
+        )
+        self._notes.end_turn(trained.round)
         self._base = mixed.base
         self._copy_names = mixed.copy_names
 
@@ -281,41 +344,6 @@ class Planner:
         """The run's last round: that of the job, unless the peers agree to end early."""
         return self._local.progress.ending.last_round or self._job.training.rounds
 
-    async def _link_with_all(self, is_wanted: bool) -> None:
-        """Ask the overlay for links to all members if `is_wanted` is true, and otherwise withdraw
-        that request.
-
-        Without these links, the first exchange would leave the members with different joint models.
-        """
-        local = self._local
-        overlay = local.overlay
-        others = set(overlay.graph.learners()) - {overlay.my_id}
-        # No request is needed if the topology links this peer with all members anyway.
-        is_jobs_graph = overlay.graph.choice.name == self._job.gossip.topology
-        if is_jobs_graph and others <= overlay.graph.topology.links(overlay.my_id):
-            is_wanted = False
-        if overlay.graph.choice.links_all == is_wanted:
-            return
-        overlay.set_topology(replace(overlay.graph.choice, links_all=is_wanted))
-        # Wait until each member has reported its state, which shows that its link is up.
-        with trio.move_on_after(LINKS_S):
-            while is_wanted and not all(map(local.view.state, others)):
-                await local.changed()
-
-    def _choose_graph(self) -> None:
-        """Mix all with all while the network is small, unless a member's release would not."""
-        if not self._setup.mixes_with_all():
-            return
-        overlay = self._local.overlay
-        learners = overlay.graph.learners()
-        name = self._job.gossip.topology
-        if all(
-            overlay.version_of(peer) >= DAMPING_SINCE for peer in overlay.links.keys() & learners
-        ):
-            name = topology_for(self._job, len(learners))
-        if overlay.graph.choice.name != name:
-            overlay.set_topology(replace(overlay.graph.choice, name=name))
-
     def _partners(self) -> list[str]:
         """List the linked members that train with this peer, unless their lines are too slow."""
         local = self._local
@@ -324,6 +352,9 @@ class Planner:
             linked &= local.overlay.graph.mixing(local.overlay.my_id, 0).keys()
         partners = local.view.partners(local.train_state(), linked, lead=self.lead)
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
+
+    def _unlinked(self) -> list[str]:
+        return sorted(unlinked(self._local)) if self._is_with_all else []
 
     def _all_speak(self, version: int) -> bool:
         """Whether all partners have this version of the protocol."""
@@ -336,6 +367,10 @@ class Planner:
         """
         me = self._local.overlay.my_id
         partners = self._partners()
+        witness = self._times.witness(trio.current_time() - self._turn_began)
+        times = self._times.within(witness)
+        rates = self.rates.of(partners)
+        refused = self._history.refused(is_last=self.exchange_round == self._last_round)
         self._own_conditions = Conditions(
             self._setup.run,
             self.exchange_round,
@@ -343,14 +378,19 @@ class Planner:
             self.turn.overlap,
             base,
             group_digest([me, *partners]),
-            median_low(self._steps_s or [0.0]),
-            self._work.seconds,
-            {short(peer): rate for peer, rate in self.rates.of(partners).items()},
+            times.steps_s,
+            times.work_s,
+            {short(peer): max(rate, witness.min_rate) for peer, rate in rates.items()},
             self._follows_plan,
             {short(peer): name for peer, name in self._copy_names.items()},
             self.decision.wants_copies,
-            self._whole_work.seconds,
+            times.whole_work_s,
             lacks_kernels=self._has_kernels is False,
+            partners=tuple(map(short, partners)),
+            refused=tuple(map(short, sorted(refused | self._notes.impossible))),
+            unlinked=tuple(map(short, self._unlinked())),
+            max_s=witness.max_s,
+            min_rate=witness.min_rate,
         )
         self.send_conditions(self._local.overlay.links)
 
@@ -365,77 +405,76 @@ class Planner:
             if may_train and local.overlay.version_of(peer) >= DAMPING_SINCE:
                 local.send(peer, self._own_conditions)
 
-    async def _await_conditions(self) -> list[str]:
-        """Wait for the partners' conditions, and return the partners to plan with. If one of them
-        works without a plan, this peer plans as if it were alone."""
+    async def _await_conditions(self) -> dict[str, Conditions]:
+        """Wait for the partners' conditions, and return those to plan with. If a partner works
+        without a plan, this peer plans as if it were alone."""
         local = self._local
+        notes = self._notes
         began = trio.current_time()
         try:
             while True:
                 partners = self._partners()
-                # A partner with a plan sends conditions before it announces a message. So a partner
-                # that has announced without any conditions has no plan.
+                # A partner that is ahead always counts, because this peer may have to catch up.
+                later = {
+                    peer: notes.newest[peer]
+                    for peer in partners
+                    if notes.exchange_of(peer) > self.exchange_round
+                }
+                # A partner with a plan sends conditions before it announces a message.
                 is_unplanned = any(
-                    peer not in self._conditions_of and local.view.has_announced(peer)
+                    local.view.has_announced(peer) and not notes.has_heard(peer)
                     for peer in partners
                 )
                 if is_unplanned or not self._all_speak(DAMPING_SINCE):
-                    # A partner that is ahead still counts, if this peer has to catch up with it.
-                    return [peer for peer in partners if self.is_ahead(peer)]
-                # Wait for the partners whose newest conditions are for an earlier exchange, as long
-                # as they are still training.
+                    return later
                 awaited = [
                     peer
-                    for peer in partners
-                    if self._exchange_of(peer) < self.exchange_round
-                    and self._gathering.may_announce(peer, self.exchange_round, began)
+                    for peer in self._without_note(partners)
+                    if self._gathering.may_announce(peer, self.exchange_round, began)
                 ]
-                if not awaited:
-                    return partners
                 local.progress.waits.wait_for(awaited, trio.current_time())
-                with trio.move_on_after(CHECK_S):
-                    await local.changed()
+                sharing = self._mixed_with if self.joint_partners else ()
+                if awaited:
+                    with trio.move_on_after(CHECK_S):
+                        await local.changed()
+                elif not await self.pauses.wait(partial(self._without_note, sharing)):
+                    return later | self._notes_to_plan_with(partners)
         finally:
             local.progress.waits.wait_for((), trio.current_time())
 
-    def _exchange_of(self, peer: str) -> int:
-        """Return the number of the exchange in a neighbour's newest conditions; 0 if it has sent no
-        conditions.
-        """
-        return self._conditions_of[peer].round if peer in self._conditions_of else 0
+    def _without_note(self, peers: Collection[str]) -> list[str]:
+        """Return the peers whose conditions for this exchange may still come."""
+        notes = self._notes
+        possible = [peer for peer in peers if peer not in notes.impossible]
+        return [peer for peer in possible if notes.exchange_of(peer) < self.exchange_round]
 
-    def _decide(self, partners: Collection[str]) -> Decision:
-        """Decide on this exchange and the next turn, from the conditions of these partners."""
+    def _notes_to_plan_with(self, partners: Collection[str]) -> dict[str, Conditions]:
+        """Members with a joint model must all plan from the same notes, whenever each decides. So a
+        partner of the last exchange counts even if it has stopped during this turn."""
+        sharing = self._mixed_with if self.joint_partners else ()
+        notes = self._notes.of_exchange(self.exchange_round)
+        return {peer: note for peer, note in notes.items() if peer in partners or peer in sharing}
+
+    def _decide(self, notes: dict[str, Conditions]) -> Decision:
+        """Decide on this exchange and the next turn, from the partners' conditions."""
         assert self._own_conditions is not None
-        me = self._local.overlay.my_id
-        notes = {peer: self._conditions_of[peer] for peer in partners if self._exchange_of(peer)}
+        local = self._local
+        me = local.overlay.my_id
         notes = {me: self._own_conditions} | notes
-        self._local.progress.time_use.without_kernels = sorted(
+        local.progress.time_use.without_kernels = sorted(
             member for member, note in notes.items() if note.lacks_kernels
         )
-        members = [me, *self._local.overlay.links]
-        return decide(
+        members = {*notes, *local.overlay.links}
+        decision = decide(
             self._job,
             self._workload,
-            {member: _state_in(note, members) for member, note in notes.items()},
+            {member: state_in(note, members) for member, note in notes.items()},
             me=me,
             is_with_all=self._is_with_all,
             rounds_left=max(0, self._last_round - self.exchange_round),
             last=self.decision,
         )
-
-
-def _state_in(note: Conditions, members: Collection[str]) -> MemberState:
-    """Read a note, which names the `members` only by the beginnings of their ids."""
-    return MemberState(
-        note.round,
-        note.overlap,
-        note.base,
-        note.group,
-        note.follows_plan,
-        {member: note.copies[short(member)] for member in members if short(member) in note.copies},
-        note.wants_copies,
-        Owner(note.steps_s, note.work_s, whole_work_s=note.whole_work_s),
-        {member: note.rates[short(member)] for member in members if short(member) in note.rates},
-        note.lacks_kernels,
-    )
+        pairs = unlinked_pairs(notes, me=me, unlinked=self._unlinked())
+        self._troubles.add(decision, wrong_rounds=self._notes.impossible, unlinked=pairs)
+        local.progress.time_use.trouble = str(self.warning)
+        return decision

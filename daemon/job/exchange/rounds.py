@@ -54,10 +54,10 @@ from daemon.job.exchange.gathering import Gathering
 from daemon.job.exchange.idle_peers import is_complete, keep_pace
 from daemon.job.exchange.inbox import MODEL, STREAM, Gathered, Inbox, check_fit
 from daemon.job.exchange.interface import Averaged, Mixer, Setup, Trained
-from daemon.job.exchange.line_rates import PROBE
+from daemon.job.exchange.line_rates import PROBE, STATE
 from daemon.job.exchange.mixing_graph import participants, row_and_receivers
 from daemon.job.exchange.outbox import Outbox, Receivers
-from daemon.job.exchange.planner import Planner, form_in, text_of
+from daemon.job.exchange.planner import Planner
 from daemon.job.exchange.slow_connections import SlowConnections
 from daemon.job.exchange.slow_exchanges import SlowExchanges
 from daemon.job.exchange.whole_messages import WholeMessages
@@ -79,7 +79,7 @@ from daemon.job.state.messages import (
 from daemon.job.state.topics import MERGE
 from learner.job import damping
 from learner.job.algorithms import SCAFFOLD
-from learner.job.forms import Compressed, JointForm, MixingRow
+from learner.job.forms import Compressed, JointForm, MixingRow, form_in, text_of
 from learner.job.lags import Lags
 from learner.job.sizes import weighs_records
 from learner.protocol.channel import Buffer
@@ -253,6 +253,8 @@ class RoundExchange:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.stream.startswith(PROBE):
             return self.planner.rates.provide(want.stream)
+        if want.stream == STATE:
+            return await self.planner.give_state(peer, want.version)
         # These two streams belong to background exchanges.
         if want.stream in (ASK, ANSWER):
             self._check_partner(peer, self._local.overlay.graph.learners())
@@ -314,7 +316,7 @@ class RoundExchange:
         """
         self._outbox.on_model_replaced()
         self._store.on_model_replaced()
-        self.planner.begin_anew()
+        self.planner.on_model_replaced()
         self._edges.on_model_replaced()
         self._lags.forget_messages()
 
@@ -360,7 +362,9 @@ class RoundExchange:
             scaling=damping.agreed(row, self._scaling, scalings),
             copies=self._store.held,
             exchanged=self._exchanged,
-            waited_s=gathered.waited_s + planner.waited_s,
+            waited_s=max(0.0, gathered.waited_s + planner.waited_s - planner.pauses.waited_s),
+            idle_s=planner.pauses.waited_s,
+            sits_out=planner.decision.sits_out,
             plan=planner.metrics(),
         )
         if trained.is_cut_off:
@@ -373,7 +377,7 @@ class RoundExchange:
         # Step 2: let the learner mix the messages into its model.
         averaged = await mix(gathered, counts=not trained.is_cut_off)
         self._store.on_mixed(gathered.received, averaged.mixed.rejected, self._local.overlay.links)
-        planner.on_mixed(averaged.mixed)
+        planner.on_mixed(averaged.mixed, trained, gathered.received)
         # Step 3: free the received messages, unless the round will be repeated.
         if averaged.counts:
             self._local.bytes_received += self._inbox.finish(number)
@@ -437,7 +441,8 @@ class RoundExchange:
         early_s = view.early_s(partners, number, began)
         await self._store.prepare([peer for peer in receivers if not self._gathering.is_slow(peer)])
         await self._background.begin(partners)  # opens exchanges with the slow partners
-        received = await self._gathering.gather(number, partners, local_s)
+        pauses = self.planner.pauses if self.planner.joint_partners else None
+        received = await self._gathering.gather(number, partners, local_s, pauses)
         # Step 3: confirm the messages. If this peer's line is slow, `keep_pace` may prolong the
         # round, so that the run does not end before any background exchange is complete.
         self._send_receipts(number, received)

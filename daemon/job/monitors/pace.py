@@ -110,7 +110,7 @@ class Pace:
         if result.mixed:
             self._rounds_between = self.alone_rounds
             self.alone_rounds = 0
-        elif result.mixed is not None:
+        elif result.mixed is not None and not result.sits_out:
             self.alone_rounds += 1
 
     @property

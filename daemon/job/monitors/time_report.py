@@ -151,6 +151,8 @@ class TimeReport:
         """Say what shortens the transfers, or makes them rarer."""
         job = self._job
         local = self._local
+        if self._use.trouble:
+            return self._use.trouble
         if obstacle := why_no_plan(job):
             remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"
         elif remedy := self._upgrade():

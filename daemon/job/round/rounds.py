@@ -114,6 +114,7 @@ class Rounds:
         local = self._local
         await self._sizes.before_round(self._work)
         started = trio.current_time()
+        self._work.paused_s = 0.0
         local.progress.waits.begin_round()
         bytes_before = self._bytes_before_discarded or (local.bytes_sent, local.bytes_received)
 
@@ -124,7 +125,7 @@ class Rounds:
         done, message = await self._train(number, rests=rests, restart=have_peers_changed)
 
         # Exchange and mix.
-        partners = self._counter.partners()
+        partners = self._counter.partners() or self._exchange.planner.joint_partners
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
             number,
@@ -343,7 +344,7 @@ class Rounds:
             exchanged=list(gathered.exchanged),
             local_s=done.seconds,
             mix_s=mixed.seconds,
-            round_s=trio.current_time() - started - gathered.idle_s,
+            round_s=trio.current_time() - started - gathered.idle_s - self._work.paused_s,
             bytes_sent=local.bytes_sent - sent_before,
             bytes_received=local.bytes_received - received_before,
             steps=done.steps if job.training.round_s else None,
@@ -356,6 +357,7 @@ class Rounds:
             exchange_s=gathered.exchange_s,
             slow_peers=gathered.slow,
             has_others=local.trainers.count_others() > 0,
+            sits_out=gathered.sits_out,
             evaluation=after,
         ).with_halves(job.training.best_by)
 

@@ -75,6 +75,7 @@ class Work:
         self._monitors = monitors
         # A message that says in which round the training script has ended; empty while it runs.
         self.ended = NO_MESSAGE
+        self.paused_s = 0.0  # in the current round, which resets it
         local.progress.data.samples = samples
         local.progress.ending.has_script_ended = False
 
@@ -174,7 +175,9 @@ class Work:
         local.progress.position.step = working.done
         local.progress.position.steps = working.steps
         if local.pause:
+            began = trio.current_time()
             await self._pause()
+            self.paused_s += trio.current_time() - began
         if self._checkpoints.is_due():
             await self._checkpoints.save()
 

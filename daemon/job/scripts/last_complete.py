@@ -14,6 +14,7 @@ Rules kept here:
 - a script that crashes again and again is back for a moment each time. So an owner has *returned*
   only when all owners have trained together for as many rounds as an owner may be absent
   (`owners.MIN_SHARE`);
+- a model from before an owner's first round lacks that owner, and is deleted;
 - the file is deleted at the end if no owner was missing, or if all have returned.
 """
 
@@ -21,6 +22,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+from collections.abc import Set
 from pathlib import Path
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
@@ -48,19 +50,26 @@ class LastComplete:
         self._path = folder / FILE
         # Whether all owners train, either from the beginning or after a return.
         self._is_group_complete = False
+        self._have_trained: set[str] = set()
         # The last round in which an owner was absent after all had trained; None if there is none.
         self._last_absence: int | None = None
 
-    async def after_round(self, number: int, *, are_all_training: bool) -> None:
-        """Save the model if an owner has stopped in round `number`. Raises LearnerDied."""
+    async def after_round(self, number: int, training: Set[str], *, are_all_training: bool) -> None:
+        """Save the model if an owner has stopped in round `number`, which the members `training`
+        have trained. Raises LearnerDied."""
         rounds = self._job.training.rounds
+        if self._have_trained and not training <= self._have_trained:
+            self._delete()
+            self._last_absence = None
+        self._have_trained |= training
         if are_all_training:
             return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_SHARE) * rounds)
             self._is_group_complete = (
                 self._last_absence is None or number > self._last_absence + return_rounds
             )
             return
-        has_just_stopped = self._is_group_complete
+        # A new owner that is only expected so far has not stopped.
+        has_just_stopped = self._is_group_complete and training != self._have_trained
         self._is_group_complete = False
         # An absence before all owners have first trained together is a late start, and no stop.
         if has_just_stopped or self._last_absence is not None:

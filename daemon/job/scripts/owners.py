@@ -20,6 +20,7 @@ Terms:
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
   trained. So a single lost exchange of models does not mark a run as incomplete;
+- rounds in which its group was split off from the others do not count (`mixed_rounds`);
 - an owner that has ended says in how many rounds its update was used. That number is used if every
   round should average with the same partners. Otherwise, and for an owner that is gone, this peer
   counts the rounds in which it has seen the owner train;
@@ -33,7 +34,8 @@ Rules kept here:
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Set
+from collections.abc import Collection, Set
+from dataclasses import dataclass
 
 import msgspec
 import trio
@@ -41,13 +43,23 @@ import trio
 from daemon.job.posting.final_models import FinalModels, Rounds
 from daemon.job.posting.notices import Notices
 from daemon.job.scripts.scores import SharedScores
+from daemon.job.state import mixed_rounds
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.round_result import RoundResult
 from daemon.job.state.run_table import Owner, is_in_table, last_owners
-from daemon.job.state.topics import REASON, SCORES, SCRIPT, STATEMENT, STEPS_SHARE, UNMIXED
+from daemon.job.state.topics import (
+    PARTNERS,
+    REASON,
+    SCORES,
+    SCRIPT,
+    STATEMENT,
+    STEPS_SHARE,
+    UNMIXED,
+)
 from learner.job import reasons
 from learner.job.plans import STEADY_TOPOLOGIES
 from learner.job.settings import Job
+from overlay.identity.ids import short
 from overlay.wire.records import State as MemberState
 
 # A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
@@ -60,6 +72,15 @@ HAS_LEFT = "its daemon has stopped"
 IS_AWAY = "its daemon does not answer"
 WAS_ALONE = "its updates reached no partner"
 CAME_LATE = "it has joined late, or was away for a while"
+WAS_SPLIT_OFF = "but its group was split off from the others in {} of them"
+
+
+@dataclass(frozen=True, slots=True)
+class _Absence:
+    """Why a member has stopped training, and after which round."""
+
+    reason: str
+    round: int
 
 
 class RunOwners:
@@ -80,18 +101,18 @@ class RunOwners:
         # By id: the names of the previous run's owners, and of the members that were expected
         # since.
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
-        # By member: the reason with which its last absence began.
-        self._reasons: dict[str, str] = {}
+        self._absences: dict[str, _Absence] = {}  # the last one of each member
         # The members that had a reason for not training at the last check.
         self._absent: Set[str] = set()
         # By member: in how many rounds this peer has seen it train.
         self._seen_rounds = Counter[str]()
         # The members that trained in the last round that this object has seen.
-        self._training: set[str] = set()
+        self.training: set[str] = set()
         self._last_round = 0  # the number of that round
 
-    def see_round(self, result: RoundResult) -> bool:
-        """Note which members have trained a round. Returns whether all owners have."""
+    def see_round(self, result: RoundResult, neighbours: Collection[str]) -> bool:
+        """Note which members have trained a round. Returns whether all owners have. `neighbours`
+        are the linked members that train with this peer."""
         if not is_in_table(self._job):
             return False
         local = self._local
@@ -112,9 +133,20 @@ class RunOwners:
         previous_round = self._last_round or result.round - result.span
         for peer in training:
             self._seen_rounds[peer] += max(0, result.round - previous_round)
-        self._training = training
+        self._note_partners(result, neighbours)
+        self.training = training
         self._last_round = result.round
         return self._owners() <= training
+
+    def _note_partners(self, result: RoundResult, neighbours: Collection[str]) -> None:
+        """Where partners take turns, or exchange in the background, one round's messages say little
+        about a split. So these neighbours count in every round."""
+        mixed = [*(result.weights or ()), *result.slow_peers]
+        partners = mixed if self._is_steady else neighbours
+        if (tally := self._local.contribution.tally) is not None:
+            first = result.round - result.span + 1
+            names = set(map(short, partners))
+            mixed_rounds.add(tally.mixed_rounds, names, first=first, last=result.round)
 
     def post(self) -> str:
         """Send the others this peer's scores of the finished run, and the fraction of its time in
@@ -125,6 +157,9 @@ class RunOwners:
         if not is_in_table(self._job):
             return ""
         why_withheld = self._scores.post(self._job)
+        tally = self._local.contribution.tally
+        if tally is not None and 0 < len(tally.mixed_rounds) <= mixed_rounds.MAX_PARTNERS:
+            self._notices.publish(PARTNERS, tally.mixed_rounds, run=self._run, at_once=True)
         steps_fraction = self._local.progress.time_use.whole.share
         # The fraction is unknown if no round has run since this daemon started. Then do not
         # overwrite an earlier notice. But always send one, because the others wait for it
@@ -158,7 +193,7 @@ class RunOwners:
                 self._note_expected()
                 if local.progress.position.round:
                     self._note_reasons()
-            topics = (STATEMENT, UNMIXED, SCORES, STEPS_SHARE)
+            topics = (STATEMENT, UNMIXED, PARTNERS, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
             # After the end, update the stored entries whenever a notice on these topics has
             # changed.
@@ -215,7 +250,9 @@ class RunOwners:
         the same absence do not replace it.
         """
         current = self._current_reasons()
-        self._reasons |= {peer: current[peer] for peer in current.keys() - self._absent}
+        for peer in current.keys() - self._absent:
+            round = self._last_round if self._seen_rounds[peer] else 0
+            self._absences[peer] = _Absence(current[peer], round)
         self._absent = current.keys()
 
     def _current_reasons(self) -> dict[str, str]:
@@ -278,7 +315,18 @@ class RunOwners:
         ]
         needed_rounds = MIN_SHARE * min(last_round, max(known_rounds))
         ending = self._final_models.training() | self._final_models.merging()
+        partners = self._notices.read(PARTNERS, self._run)
+        split_off = mixed_rounds.rounds_split_off(
+            {short(peer): mixed for peer, mixed in partners.items()}, me=short(self._me)
+        )
         for owner in present:
+            split_rounds = min(owner.rounds, split_off[short(owner.peer)])
+            if split_rounds and owner.rounds - split_rounds < needed_rounds:
+                is_main_cause = split_rounds >= last_round - owner.rounds
+                if is_main_cause or owner.rounds >= needed_rounds:
+                    owner.missing = WAS_SPLIT_OFF.format(split_rounds)
+                    owner.is_pending = False
+                    continue
             has_too_few_rounds = owner.rounds < needed_rounds
             # An owner that is still training or merging has not reported all its rounds yet, so it
             # is not judged now.
@@ -287,16 +335,16 @@ class RunOwners:
                 # If it has trained enough rounds, then too few of its updates have reached a
                 # partner.
                 was_alone = owner.peer in reports and reports[owner.peer].trained >= needed_rounds
-                owner.missing = WAS_ALONE if was_alone else self._why_missing(owner.peer)
+                owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
+
+    @property
+    def _is_steady(self) -> bool:
+        """Whether all rounds have the same partners, who wait for each other."""
+        return self._job.training.mode == "sync" and self._job.gossip.topology in STEADY_TOPOLOGIES
 
     def _is_report_exact(self, report: Rounds) -> bool:
-        """Whether an owner's own report can be used: it has said in how many rounds its update was
-        used, and in this job every update should be used. The latter holds if all rounds have the
-        same partners, who wait for each other.
-        """
-        job = self._job
-        is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
-        return is_steady and report.alone is not None
+        """Whether an owner has said in how many rounds its update was used, and all should be."""
+        return self._is_steady and report.alone is not None
 
     def _rounds_of(self, peer: str, report: Rounds, last_round: int) -> int:
         """Return the number of rounds in which a member took part.
@@ -308,16 +356,24 @@ class RunOwners:
             return report.trained if peer == self._me else report.trained - (report.alone or 0)
         # Otherwise estimate. A member that trained in the last round that this peer has seen is
         # assumed to have trained the remaining rounds too.
-        unseen = max(0, last_round - self._last_round) if peer in self._training else 0
+        unseen = max(0, last_round - self._last_round) if peer in self.training else 0
         return max(report.trained, self._seen_rounds[peer] + unseen)
 
-    def _why_missing(self, peer: str) -> str:
-        """Say why an owner has too few rounds: its own reason if it gave one, and otherwise what
-        the member table shows.
+    def _why_missing(self, owner: Owner, last_round: int) -> str:
+        """Say why an owner has too few rounds: its own reason if that explains most of them, and
+        otherwise what the member table shows.
         """
+        peer = owner.peer
         table = self._local.overlay.members
-        has_ended = peer in self._final_models.posted()
-        if peer in self._reasons or has_ended or table.is_live(peer):
-            return (self._reasons | self._current_reasons()).get(peer, CAME_LATE)
+        absence = self._absences.get(peer)
+        if absence is not None and not absence.round and self._seen_rounds[peer]:
+            absence = None  # its script had only not begun yet
+        if absence is not None and last_round - absence.round < (last_round - owner.rounds) / 2:
+            return CAME_LATE
+        earlier_reason = absence.reason if absence else CAME_LATE
+        if peer in self.training:
+            return earlier_reason
+        if absence or peer in self._final_models.posted() or table.is_live(peer):
+            return self._current_reasons().get(peer, earlier_reason)
         states = {member.record.peer_id: member.state for member in table.members()}
         return HAS_LEFT if states.get(peer) is MemberState.LEFT else IS_AWAY

@@ -42,6 +42,7 @@ from daemon.job.record.statements import (
     Record,
     Signed,
 )
+from daemon.job.state.mixed_rounds import MixedRounds
 from daemon.storage.job_store import JobStore
 
 FORMAT = 1
@@ -64,6 +65,7 @@ class Tally(msgspec.Struct, kw_only=True):
     unmixed_rounds: int = 0  # how many of `rounds` were not exchanged with a partner
     open_rounds: int = 0  # the newest unmixed rounds; the next exchange still counts for them
     earlier_unmixed_rounds: int = 0  # the unmixed rounds of the runs that this run continues
+    mixed_rounds: MixedRounds = {}  # only in the runs of scripts
     # The total duration of the rounds, and the Unix times at which training began and ended.
     seconds: float = 0.0
     began_at: float = 0.0
@@ -202,6 +204,7 @@ class Contribution:
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             tally.earlier_unmixed_rounds = unmixed_rounds
+            tally.mixed_rounds = earlier.mixed_rounds  # a run that begins at round 1 drops them
         # Record why the inherited parts may be incomplete: the earlier run has no tally, its model
         # was imported, or parts were cut off above.
         new_gaps = []

@@ -361,6 +361,11 @@ class Conditions(Packed, frozen=True, tag="conditions"):
       including the copy of its own model.
     - `wants_copies`: whether the sender would send changes to such copies.
     - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
+    - `partners`: the members that train with the sender, by the beginnings of their ids.
+    - `refused`: those of them that may not fetch the joint state now (`learner.job.agreement`).
+    - `unlinked`: the members to which the sender needs a link, and has none.
+    - `max_s`, `min_rate`: the slowest that the sender's recent turns allow any member to be
+      (`learner.job.member_state`).
     """
 
     run: str
@@ -377,6 +382,11 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     wants_copies: bool
     whole_work_s: float = 0.0
     lacks_kernels: Annotated[bool, since(DAMPING_SINCE)] = False
+    partners: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
+    refused: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
+    unlinked: Annotated[tuple[str, ...], since(DAMPING_SINCE)] = ()
+    max_s: Annotated[float, msgspec.Meta(ge=0), since(DAMPING_SINCE)] = 0.0
+    min_rate: Annotated[float, msgspec.Meta(ge=0), since(DAMPING_SINCE)] = 0.0
 
     def __post_init__(self) -> None:
         _check_round(self.run, self.round)

@@ -35,6 +35,7 @@ from daemon.job.state.messages import (
     NOTHING,
     SLOW,
     Announce,
+    Conditions,
     MergeStep,
     Passed,
     Shared,
@@ -78,6 +79,7 @@ class Neighbour:
     # Its accuracy and loss, if it shares them.
     shared: Shared | None = None
     merging: MergeStep | None = None  # its last step in the merge
+    conditions: Conditions | None = None  # its last ones, in a job with a plan
     # Whether it may repeat its last announcement, because the link is new.
     may_repeat: bool = False
 
@@ -193,6 +195,24 @@ class View:
             neighbour.passed = set(sorted(neighbour.passed)[-KEPT_ANNOUNCEMENTS:])
             neighbour.slow = neighbour.slow or note.slow
 
+    def on_conditions(self, peer: str, note: Conditions) -> None:
+        """Record a neighbour's conditions for its next exchange."""
+        neighbour = self._reports.get(peer)
+        if neighbour is not None and neighbour.is_in_run(note.run):
+            neighbour.conditions = note
+
+    def conditions(self, peer: str) -> Conditions | None:
+        """The last conditions that a neighbour has sent."""
+        neighbour = self._valid_report(peer)
+        return None if neighbour is None else neighbour.conditions
+
+    def skips_planned_round(self, peer: str, note: Announce) -> bool:
+        """Whether a neighbour announces a later round than the open one of its conditions."""
+        planned = self.conditions(peer)
+        if planned is None or planned.run != note.run or self.announced(peer, planned.round):
+            return False
+        return self.round_of(peer) < planned.round < note.round
+
     def on_missing(self, peer: str, number: int) -> None:
         """Record that this peer completes round `number` without a partner's message."""
         note = self.announced(peer, number)
@@ -307,6 +327,12 @@ class View:
         """A neighbour's announcement of a round, None if there is none."""
         neighbour = self._valid_report(peer)
         return neighbour.announced.get(number) if neighbour is not None else None
+
+    def newest_form(self, peer: str) -> str:
+        """The `form` of a neighbour's newest announcement, or ''."""
+        neighbour = self._valid_report(peer)
+        announced = neighbour.announced if neighbour else {}
+        return announced[max(announced)].form if announced else ""
 
     def has_announced(self, peer: str) -> bool:
         """Whether a neighbour has announced any round since its learner started."""

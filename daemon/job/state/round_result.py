@@ -88,6 +88,7 @@ class RoundResult:
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
+    sits_out: bool = False  # see `learner.job.agreement`
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
 
@@ -212,6 +213,7 @@ _NOT_STORED = (
     "exchange_s",
     "slow_peers",
     "has_others",
+    "sits_out",
     "is_restored",
     "evaluation",
 )

@@ -106,6 +106,7 @@ class TimeUse:
     def __init__(self) -> None:
         self.step_factor = 1.0  # of the last steps
         self.without_kernels: list[str] = []  # the members that cannot load numba
+        self.trouble = ""  # the warning of `daemon.job.exchange.troubles`
         self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round

@@ -24,6 +24,7 @@ from typing import Any, Generic, TypeVar
 
 from daemon.job.record import statements
 from daemon.job.state import notice_values as values
+from daemon.job.state.mixed_rounds import MixedRounds
 from daemon.job.state.notice_values import TEXT, Codec
 
 T = TypeVar("T")
@@ -94,6 +95,8 @@ STATEMENT = _declare(
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # In how many of its rounds no partner has used a member's update. It is posted with FINAL.
 UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
+# With whom a member has mixed in which rounds of a script's run.
+PARTNERS = _declare("partners", values.json_codec(MixedRounds), is_stored=True)
 # A member's scores of the final model of a script's run, after `gossipctl sites --show`.
 SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, reveals_metrics=True)
 # The fraction of a member's time that it spent in training steps. It is the member's last notice

@@ -24,6 +24,7 @@ Rules kept here:
   models are needed: the robust average removes the b largest and b smallest values;
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
+- of donors that share the joint model of a plan, only one is asked;
 - a joint model (`Exchange.is_joint`) comes from one donor, and belongs to exactly its own round;
 - a peer whose model has another layout than its neighbours' gets an error and does not train.
 """
@@ -31,6 +32,7 @@ Rules kept here:
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 
 import trio
@@ -50,6 +52,7 @@ from daemon.job.state.status_keeper import Scope
 from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
+from learner.job.forms import ChangesOfJoint, form_in
 from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
@@ -94,6 +97,7 @@ class Bootstrapper:
         """
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
+        self._failed_downloads = 0
         self._goes_first = goes_first
         self._stage = stage  # shows in the status what this peer is doing
         self._counter = counter
@@ -279,9 +283,12 @@ class Bootstrapper:
         """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
         round. Returns that round, or None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
+        if holders := self._holders_among(donors):
+            donors = [holders[self._failed_downloads % len(holders)]]
         for fragment in self._parts:
             replaced = await self._replace_fragment(donors, fragment)
             if replaced is None:
+                self._failed_downloads += 1
                 return None
             # The next fragment is fetched only from the donors that have delivered this fragment.
             donors, command, reply = replaced
@@ -304,6 +311,13 @@ class Bootstrapper:
         data = {"round": round, **results, "neighbours": sorted(donors)}
         self._local.report("train.bootstrapped", data)
         return round
+
+    def _holders_among(self, donors: Sequence[str]) -> list[str]:
+        """Return the largest group of donors that share a plan's joint model, if there is one."""
+        forms = {peer: form_in(self._local.view.newest_form(peer)) for peer in donors}
+        counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
+        most_common = max(counts, key=counts.__getitem__, default=None)
+        return [peer for peer in donors if forms[peer] == most_common]
 
     async def _replace_fragment(
         self, donors: Sequence[str], fragment: int

@@ -80,6 +80,7 @@ MISSED_ROUNDS = 2
 # Kinds of warnings.
 PREPARATION = "preparation"
 OPTIMIZERS = "optimizers"
+PLAN = "plan"
 OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
@@ -306,8 +307,10 @@ class Loop:
         completed_round = progress.position.round if has_advanced else None
         await self._best.see(result)
         # If a member's script stops training, keep the last model to which all have contributed.
-        are_all_training = self._owners.see_round(result)
-        await self._last_complete.after_round(result.round, are_all_training=are_all_training)
+        are_all_training = self._owners.see_round(result, self._counter.partners())
+        await self._last_complete.after_round(
+            result.round, self._owners.training, are_all_training=are_all_training
+        )
         # On slow connections, one exchange can span several rounds.
         await self._checkpoints.end_round(completed_round, span=result.round - round_before)
 
@@ -436,6 +439,13 @@ class Loop:
         else:
             self._monitors.end_warning(OPTIMIZERS)
 
+    async def _warn_of_plan(self) -> None:
+        """Warn while a member keeps disturbing the plan."""
+        if warning := self._exchange.planner.warning:
+            await self._work.warn(PLAN, warning)
+        else:
+            self._monitors.end_warning(PLAN)
+
     async def _warn_of_preparation(self) -> None:
         """Warn while a neighbour prepares its data with another version of the preparation."""
         local = self._local
@@ -473,6 +483,7 @@ class Loop:
                 result = await self._rounds.run(number, is_run_over=self._ending.is_due)
                 if result is not None:
                     self._record(result)
+                    await self._warn_of_plan()
                     self._monitors.add(result)
         except LearnerFailed as error:
             if error.kind != "script":

@@ -6,7 +6,8 @@ from itertools import permutations
 import pytest
 
 from learner.job.forms import ChangesOfCopy, ChangesOfJoint, Whole, WholeForJoint
-from learner.job.group_plan import Decision, MemberState, decide
+from learner.job.group_plan import Decision, decide
+from learner.job.member_state import MemberState, Witness
 from learner.job.planning import Owner, Workload
 from learner.job.plans import Turn
 from learner.job.reading import job_from_table
@@ -20,6 +21,7 @@ SLOW = 6e6  # bytes a second
 def notes(rate=SLOW, **of_c):
     rates = {member: rate for member in (A, B, C)}
     note = MemberState(5, 0, "base", 1, True, {}, False, Owner(1.0, 0.05), rates)
+    note = replace(note, partners=frozenset((A, B, C)), witness=Witness(100.0, 1e5))
     return {A: note, B: note, C: replace(note, **of_c)}
 
 
@@ -56,20 +58,53 @@ def test_the_slow_sender_gets_the_fewest_bits_in_any_order_of_the_notes():
 
 
 def test_a_member_that_is_behind_exchanges_nothing_and_one_that_is_late_is_left_out():
-    assert decided(notes(round=7)) == Decision(partners=())
+    assert decided(notes(round=4), me=C) == Decision(partners=())
+    assert decided(notes(round=7)).partners == (B,)
     assert decided(notes(round=4)).partners == (B,)
 
 
-def test_another_base_is_repaired_by_whole_messages():
-    assert decided(notes(base="other")).form == WholeForJoint()
+def test_one_member_with_another_base_enters_and_a_tie_sends_whole_messages():
+    states = notes(base="other")
+    for me in states:
+        decision = decided(states, me=me)
+        assert (decision.form, decision.agreement.entrants) == (ChangesOfJoint("base"), {C})
+    del states[B]
+    assert decided(states).form == WholeForJoint()
+
+
+@pytest.mark.parametrize(
+    ("member", "change"),
+    [
+        (A, {"partners": frozenset([B])}),
+        (A, {"refused": frozenset([C])}),
+        (C, {"partners": frozenset([A])}),
+    ],
+)
+def test_a_member_enters_only_if_all_holders_expect_it(member, change):
+    states = notes(base="other")
+    states[member] = replace(states[member], **change)
+    decisions = [decided(states, me=me) for me in states]
+    assert [decision.partners for decision in decisions] == [(B,), (A,), ()]
+    assert len({decision.next_turn for decision in decisions}) == 1
 
 
 def test_members_that_do_not_all_mix_with_each_other_gossip_in_every_round():
     apart = notes(rate=SLOW / 5, base="other", group=2)
-    first = decided(apart)
-    assert (first.form, first.next_turn.span) == (WholeForJoint(), 3)
-    second = decided(apart, last=first)
-    assert (second.form, second.next_turn) == (Whole(), Turn())
+    decision = Decision()
+    for form in [ChangesOfJoint("base")] * 3 + [Whole()]:
+        decision = decided(apart, last=decision)
+        assert decision.form == form
+    assert decision.next_turn == Turn()
+
+
+@pytest.mark.parametrize(
+    "of_c", [{"times": Owner(1e4, 0.05)}, {"times": Owner(1.0, 1e4)}, {"rates": {A: 10.0}}]
+)
+def test_a_slowness_that_no_other_member_has_seen_is_ignored(of_c):
+    states = notes(**of_c)
+    assert decided(states) == replace(decided(notes()), disbelieved=(C,))
+    del states[B]
+    assert (decided(states).form, decided(states).disbelieved) == (ChangesOfJoint("base"), ())
 
 
 def test_a_script_that_follows_no_plan_leaves_compression_only():
@@ -78,7 +113,7 @@ def test_a_script_that_follows_no_plan_leaves_compression_only():
 
 
 def test_a_note_cannot_put_off_the_next_exchange():
-    assert decided(notes(overlap=1_000_000)).next_turn.span == 4
+    assert decided(notes(overlap=1_000_000)).next_turn.span == 2
 
 
 def test_steps_that_take_no_time_are_none():

@@ -315,3 +315,24 @@ def test_a_message_with_impossible_scalars_is_invalid(planned, scalars):
     wrong = msgspec.structs.replace(changes, exact=torch.tensor(scalars).numpy().tobytes())
     assert exchange.joint.code.read(Arrival("a", 1, form, payload))
     assert not exchange.joint.code.read(Arrival("a", 1, form, msgspec.msgpack.encode(wrong)))
+
+
+@pytest.mark.parametrize(("has_tracker", "rejected"), [(1.0, ()), (1e6, ("b",))])
+def test_plain_gossip_leaves_out_a_message_with_impossible_scalars(planned, has_tracker, rejected):
+    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).groups[0])
+    message = bytearray(exchange.encode(Encode(1))[1])
+    one = torch.ones(1).numpy().tobytes()
+    assert message.count(one) == 1
+    message = message.replace(one, torch.tensor(has_tracker).numpy().tobytes())
+    assert exchange.apply(Mix.of_whole(1, 0.5, [0.5], ["b"]), message).rejected == rejected
+
+
+@pytest.mark.parametrize("algorithm", ["dpsgd", "scaffold"])
+def test_a_peer_that_has_taken_the_joint_state_stays_equal_to_the_others(planned, algorithm):
+    job = planned(algorithm={"name": algorithm}, rounds=12)
+    peers = build(job, conditions=Conditions(absent=(3,), joins=((5, 3),)))
+    for round in range(1, 12):
+        sent = peers.bytes_sent[1]
+        peers.step()
+        assert peers.bytes_sent[1] - sent < 2 * WEIGHTS
+        assert round < 5 or peers.x[3].equal(peers.x[0])

@@ -119,6 +119,7 @@ def opened(clock):
             keeps_sum=False,
             fragment_values=VALUES,
             resumed_span=1,
+            round=0,
         )
         job, local = Job(robust=Robust(liars=liars)), Local()
         async with trio.open_nursery() as nursery:

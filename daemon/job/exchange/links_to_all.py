@@ -1,0 +1,66 @@
+"""Gives a small network the links and the graph with which all members mix with all."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import trio
+
+from daemon.job.life import Activity, State
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.waiting import REPORT_S
+from learner.job.plans import topology_for
+from learner.job.sections.plan import DAMPING_SINCE
+from learner.job.settings import Job
+
+LINKS_S = 5.0  # how long a round waits for links that it has just asked for
+# How long a run's first round waits. Two members behind routers first have to find a relay.
+FIRST_LINKS_S = 60.0
+
+
+async def link_with_all(local: LocalPeer, job: Job, *, is_wanted: bool) -> None:
+    """Ask the overlay for links to all members, or withdraw that request."""
+    overlay = local.overlay
+    others = set(overlay.graph.learners()) - {overlay.my_id}
+    # No request is needed if the topology links this peer with all members anyway.
+    is_jobs_graph = overlay.graph.choice.name == job.gossip.topology
+    if is_jobs_graph and others <= overlay.graph.topology.links(overlay.my_id):
+        is_wanted = False
+    if overlay.graph.choice.links_all == is_wanted:
+        return
+    overlay.set_topology(replace(overlay.graph.choice, links_all=is_wanted))
+    # Wait until each member has reported its state, which shows that its link is up.
+    with trio.move_on_after(LINKS_S):
+        while is_wanted and not all(map(local.view.state, others)):
+            await local.changed()
+
+
+def unlinked(local: LocalPeer) -> set[str]:
+    """Return the live members that would train with this peer, but have no link to it."""
+    willing = local.trainers.live_others() - local.members.left_out
+    return willing.intersection(local.overlay.graph.learners()) - local.overlay.links.keys()
+
+
+async def await_first_links(local: LocalPeer) -> None:
+    """Wait for the missing links. Without them, whole models would fill the lines over which they
+    have to be opened."""
+    me = local.name_of(local.overlay.my_id)
+    with local.doing(None) as status, trio.move_on_after(FIRST_LINKS_S):
+        while missing := unlinked(local):
+            reason = f"there is no link between {me} and {local.names_of(missing)} yet"
+            status.change(Activity(State.WAITING, reason))
+            local.send_state()  # the partners do not wait for a silent peer
+            with trio.move_on_after(REPORT_S):
+                while missing == unlinked(local):
+                    await local.changed()
+
+
+def choose_graph(local: LocalPeer, job: Job) -> None:
+    """Mix all with all while the network is small, unless a member's release would not."""
+    overlay = local.overlay
+    learners = overlay.graph.learners()
+    name = job.gossip.topology
+    if all(overlay.version_of(peer) >= DAMPING_SINCE for peer in overlay.links.keys() & learners):
+        name = topology_for(job, len(learners))
+    if overlay.graph.choice.name != name:
+        overlay.set_topology(replace(overlay.graph.choice, name=name))

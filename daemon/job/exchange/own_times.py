@@ -1,0 +1,58 @@
+"""Measures this peer's times for the plan, and what its turns prove about all members' times."""
+
+from __future__ import annotations
+
+from collections import deque
+from statistics import median_low
+
+from daemon.job.exchange.line_rates import KEPT, SHORTEST_S
+from daemon.job.exchange.work_time import WorkTime
+from learner.job.member_state import Witness
+from learner.job.planning import Owner
+from learner.protocol.messages import LocalDone
+
+
+class OwnTimes:
+    """The recent times of one run, in seconds."""
+
+    def __init__(self) -> None:
+        self._steps_s: deque[float] = deque(maxlen=KEPT)  # for each round
+        self._work = WorkTime()  # for compressed messages
+        self._whole_work = WorkTime()
+        self._turns: deque[Witness] = deque(maxlen=KEPT)
+
+    def on_steps(self, done: LocalDone, span: int) -> None:
+        """Record a turn's steps. A script that has ended takes no time any more."""
+        if done.steps:
+            self._steps_s.append((done.step_s * done.steps or done.seconds) / span)
+        elif done.ended:
+            self._steps_s.clear()
+
+    def on_work(self, seconds: float, *, is_compressed: bool) -> None:
+        """Record the time for encoding and mixing."""
+        if is_compressed:
+            self._work.add(seconds)
+            self._whole_work.on_unused()
+        else:
+            self._whole_work.add(seconds)
+            self._work.on_unused()
+
+    def on_turn(self, seconds: float, smallest_bytes: int) -> None:
+        """Record a turn with its exchange, and the size of the smallest message in that."""
+        self._turns.append(Witness(seconds, smallest_bytes / max(seconds, SHORTEST_S)))
+
+    def witness(self, turn_s: float) -> Witness:
+        """Sum up the recent turns, and the current one, which has lasted `turn_s` so far."""
+        return Witness(
+            max([turn_s, *self._steps_s, *(turn.max_s for turn in self._turns)]),
+            min((turn.min_rate for turn in self._turns), default=0.0),
+        )
+
+    def within(self, witness: Witness) -> Owner:
+        """Return the times for the plan. One that is older than the witness must not look like a
+        fault to the partners."""
+        return Owner(
+            median_low(self._steps_s or [0.0]),
+            min(self._work.seconds, witness.max_s),
+            whole_work_s=min(self._whole_work.seconds, witness.max_s),
+        )

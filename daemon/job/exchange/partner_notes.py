@@ -1,0 +1,121 @@
+"""Keeps the partners' `Conditions`, and ignores those whose round is impossible."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping
+from itertools import combinations
+from typing import TypeVar
+
+from daemon.job.state.local_peer import LocalPeer
+from daemon.job.state.messages import Conditions
+from learner.job.member_state import MemberState, Witness
+from learner.job.planning import Owner
+from overlay.identity.ids import short
+
+T = TypeVar("T")
+
+
+class PartnerNotes:
+    """The notes of one run."""
+
+    def __init__(self, local: LocalPeer, *, run: str, rounds: int) -> None:
+        """Begin with the notes that have arrived while this peer's learner started."""
+        self._local = local
+        self._rounds = rounds
+        self.newest: dict[str, Conditions] = {}
+        self.impossible: set[str] = set()  # the senders whose newest note is ignored
+        # The notes of members that are lost, or have gone on. They still count for their exchange,
+        # because some partners may have planned it with them.
+        self._earlier: dict[str, Conditions] = {}
+        for peer in local.view.states():
+            note = local.view.conditions(peer)
+            if note and note.run == run and self._is_possible(peer, note):
+                self.newest[peer] = note
+
+    def has_heard(self, peer: str) -> bool:
+        """Whether a neighbour has sent any note."""
+        return peer in self.newest or peer in self.impossible
+
+    def add(self, peer: str, note: Conditions) -> None:
+        """Keep a neighbour's newest note."""
+        if peer in self.newest and self.newest[peer].round < note.round:
+            self._earlier[peer] = self.newest[peer]
+        if self._is_possible(peer, note):
+            self.impossible.discard(peer)
+            self.newest[peer] = note
+        else:
+            self.impossible.add(peer)
+            self.newest.pop(peer, None)
+
+    def _is_possible(self, peer: str, note: Conditions) -> bool:
+        """Whether the note's turn follows the last round that its sender has announced or reported.
+        The view counts an announced round only when the next one is announced."""
+        completed = self._local.view.round_of(peer)
+        return completed <= note.round <= min(self._rounds, completed + 1 + note.span)
+
+    def forget(self, peer: str) -> None:
+        """A neighbour is gone, or has restarted."""
+        self.impossible.discard(peer)
+        if note := self.newest.pop(peer, None):
+            self._earlier[peer] = note
+
+    def end_turn(self, number: int) -> None:
+        """Exchange `number` is over."""
+        self._earlier = {peer: note for peer, note in self._earlier.items() if note.round > number}
+
+    def exchange_of(self, peer: str) -> int:
+        """Return the exchange for which a neighbour heads; 0 if that is not known."""
+        return self.newest[peer].round if peer in self.newest else 0
+
+    def of_exchange(self, number: int) -> dict[str, Conditions]:
+        """Return all notes for an exchange, also of members that have stopped since."""
+        return {
+            peer: note
+            for peer, note in (*self._earlier.items(), *self.newest.items())
+            if note.round == number and not self._local.ignores(peer)
+        }
+
+    def most_common(self, partners: Iterable[str], *, from_round: int) -> Conditions | None:
+        """Return a note for the coming exchange for which most of these partners head."""
+        notes = [self.newest[peer] for peer in partners if self.exchange_of(peer) >= from_round]
+        counts = Counter(note.round for note in notes)
+        return max(notes, key=lambda note: (counts[note.round], note.round), default=None)
+
+
+def state_in(note: Conditions, members: Collection[str]) -> MemberState:
+    """Read a note, which names the `members` only by the beginnings of their ids."""
+    ids = {short(member): member for member in members}
+
+    def by_id(values: Mapping[str, T]) -> dict[str, T]:
+        return {ids[name]: value for name, value in values.items() if name in ids}
+
+    return MemberState(
+        note.round,
+        note.overlap,
+        note.base,
+        note.group,
+        note.follows_plan,
+        by_id(note.copies),
+        note.wants_copies,
+        Owner(note.steps_s, note.work_s, whole_work_s=note.whole_work_s),
+        by_id(note.rates),
+        note.lacks_kernels,
+        # A partner that this peer does not know stays in the list, so that all compare the same.
+        frozenset(ids.get(name, name) for name in note.partners),
+        frozenset(ids.get(name, name) for name in note.refused),
+        Witness(note.max_s, note.min_rate),
+    )
+
+
+def unlinked_pairs(
+    notes: Mapping[str, Conditions], *, me: str, unlinked: Collection[str]
+) -> list[tuple[str, str]]:
+    """Return the pairs of members that both train, and have no link. This peer has none to the
+    members `unlinked`; they train if a partner says so."""
+    training = {name for note in notes.values() for name in note.partners}
+    pairs = [(me, peer) for peer in sorted(unlinked) if short(peer) in training]
+    for first, second in combinations(sorted(notes.keys() - {me}), 2):
+        if short(second) in notes[first].unlinked and short(first) in notes[second].unlinked:
+            pairs.append((first, second))
+    return pairs

@@ -1,0 +1,76 @@
+"""Names the members that keep disturbing the exchanges of a plan, with the reason."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection
+
+from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
+from gossipd.messages import NO_MESSAGE, Message
+from learner.job.forms import WholeForJoint
+from learner.job.group_plan import Decision
+
+# A trouble is named when it has lasted so many exchanges. A healthy return takes up to three.
+LASTING = 5
+LASTING_WITHOUT_LINK = 2
+RESTART = "its owner should restart gossipd, and check that machine's memory and line"
+WRONG_ROUND = "{} names rounds that it cannot be in, so exchanges do not wait for it"
+WRONG_TIMES = "{} reports a slowness that no partner has seen, so the plan ignores its times"
+DIFFERS = "{} keeps losing the joint model on which the others agree, so it is left out for now"
+TIE = "the joint models of {} keep differing, with no majority, so whole models are sent"
+TIE_REMEDY = "one of these machines or lines is faulty; their owners should restart gossipd"
+NO_LINK = "{} have no link to each other, which compression needs"
+LINK_REMEDY = "open the port of one of them, or add a relay: gossipd manual relays"
+
+
+class Troubles:
+    """Counts for how many successive exchanges each trouble has lasted."""
+
+    def __init__(self, local: LocalPeer) -> None:
+        self._local = local
+        self._lasted = Counter[Message]()
+        self._differed = Counter[str]()  # the exchanges since each member was a holder
+        self.warning = NO_MESSAGE
+
+    def add(
+        self,
+        decision: Decision,
+        *,
+        wrong_rounds: Collection[str],
+        unlinked: Collection[tuple[str, str]],
+    ) -> None:
+        """Update `warning` with one exchange."""
+        local = self._local
+        needed = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
+        needed |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
+        for pair in unlinked:
+            names = " and ".join(sorted(map(local.name_of, pair)))
+            needed[Message(NO_LINK.format(names), LINK_REMEDY)] = LASTING_WITHOUT_LINK
+        if decision.form == WholeForJoint() and decision.partners:
+            names = local.names_of([local.overlay.my_id, *decision.partners])
+            needed[Message(TIE.format(names), TIE_REMEDY)] = LASTING
+        self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in needed})
+
+        lasting = [trouble for trouble in needed if self._lasted[trouble] >= needed[trouble]]
+        lasting += [self._about(peer, DIFFERS) for peer in self._differing(decision)]
+        lasting = lasting[:MAX_NAMED]
+        remedies = dict.fromkeys(remedy for trouble in lasting for remedy in trouble.remedies)
+        self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
+
+    def _differing(self, decision: Decision) -> list[str]:
+        """Return the members that keep differing. One that sits out may drift out of step, so its
+        count stays while its note is missing."""
+        local = self._local
+        agreement = decision.agreement
+        if agreement is not None:
+            self._differed.update(agreement.entrants | agreement.refused)
+        elif not decision.sits_out:
+            self._differed.clear()
+        for member in list(self._differed):
+            is_holder = agreement is not None and member in agreement.holders
+            if is_holder or not local.overlay.members.is_live(member):
+                del self._differed[member]
+        return sorted(member for member, count in self._differed.items() if count >= LASTING)
+
+    def _about(self, member: str, text: str) -> Message:
+        return Message(text.format(self._local.name_of(member)), RESTART)

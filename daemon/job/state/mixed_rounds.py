@@ -1,0 +1,73 @@
+"""In which rounds the members have mixed with whom, and who was split off from the others.
+
+Each member keeps ranges of rounds for each partner, and posts them at a run's end. Together they
+give the graph of every round. Members without a report, such as older releases, may have mixed with
+each other. So a split is claimed only where the reports prove it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from itertools import pairwise
+from typing import Annotated
+
+import msgspec
+
+# Overflow rules, so that a report fits into a notice. With more ranges, the shortest gap is closed.
+# A member with more partners posts no report.
+MAX_RANGES = 24
+MAX_PARTNERS = 48
+
+Ranges = Annotated[list[tuple[int, int]], msgspec.Meta(max_length=MAX_RANGES)]  # first, last
+MixedRounds = dict[str, Ranges]  # by the beginning of the partner's id
+UNKNOWN = ""  # stands for all members without a report
+
+
+def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int) -> None:
+    """Enter a turn. It replaces what is known of these and later rounds, if the run went back."""
+    for ranges in mixed.values():
+        while ranges and ranges[-1][1] >= first:
+            start, _ = ranges.pop()
+            if start < first:
+                ranges.append((start, first - 1))
+    for partner in partners:
+        if partner not in mixed and len(mixed) > MAX_PARTNERS:
+            continue
+        ranges = mixed.setdefault(partner, [])
+        ranges.append((first, last))
+        gaps = [start - end - 1 for (_, end), (start, _) in pairwise(ranges)]
+        if 0 in gaps or len(ranges) > MAX_RANGES:
+            index = gaps.index(min(gaps))
+            ranges[index : index + 2] = [(ranges[index][0], ranges[index + 1][1])]
+
+
+def rounds_split_off(reports: Mapping[str, MixedRounds], *, me: str) -> Counter[str]:
+    """Count for each member the rounds in which it had partners, but no path to the largest group.
+    Of equal groups, that of `me` counts as the largest."""
+    edges = [
+        (member, partner, range(first, last + 1))
+        for member, mixed in reports.items()
+        for partner, ranges in mixed.items()
+        for first, last in ranges
+    ]
+    bounds = {bound for _, _, rounds in edges for bound in (rounds.start, rounds.stop)}
+    counts = Counter[str]()
+    for start, stop in pairwise(sorted(bounds)):
+        pairs = [(member, partner) for member, partner, rounds in edges if start in rounds]
+        pairs += [(partner, UNKNOWN) for _, partner in pairs if partner not in reports]
+        groups = [group - {UNKNOWN} for group in _components(pairs)]
+        groups.sort(key=lambda group: (len(group), me in group, min(group, default="")))
+        for group in groups[:-1]:
+            counts.update(dict.fromkeys(group, stop - start))
+    return counts
+
+
+def _components(pairs: Collection[tuple[str, str]]) -> set[frozenset[str]]:
+    """Find a graph's connected components. Importing networkx would block the daemon's loop."""
+    group_of: dict[str, frozenset[str]] = {}
+    for first, second in pairs:
+        if second not in group_of.get(first, ()):
+            group = frozenset({first, second, *group_of.get(first, ()), *group_of.get(second, ())})
+            group_of |= dict.fromkeys(group, group)
+    return set(group_of.values())

@@ -1,0 +1,165 @@
+"""Which members keep the joint model when their digests differ, and how the others get it back.
+
+Theory of operation. The largest group of members with one digest are the *holders*. They go on with
+compressed messages. Any other member *sits out*: it trains, and exchanges nothing. Once the states
+of all holders name it as a partner, it is an *entrant*. It fetches the joint state from one holder,
+and sends changes of that. The holders wait for its message, so their state stays the same however
+long the download takes.
+
+    holds --differs--> sits out --named by all holders--> enters --same digest--> holds
+                           ^--------- differs again: refused for a while ----'
+
+Rules kept here:
+- all members find the same holders and entrants, from states that were sent before the exchange;
+- a tie has no holders, and blames no member. Whole messages then make a new joint model;
+- each further entry of a member is put off for longer, so it cannot make the others wait often;
+- an entrant brings what it has learnt during a split, but does not undo what it has missed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+
+from learner.job.member_state import MemberState
+
+# For how many exchanges the next entry is refused, after a member's first, second, … entry. An
+# entry takes about as long as two turns of four owners. One that was in vain counts twice.
+REFUSED_EXCHANGES = (2, 8, 32, 128)
+FORGIVEN_AFTER = 8  # successive exchanges as a holder; a guess
+
+
+@dataclass(frozen=True, slots=True)
+class Agreement:
+    """Who sends changes of the joint model with this digest, in one exchange."""
+
+    digest: str
+    holders: frozenset[str]
+    entrants: frozenset[str] = frozenset()
+    refused: frozenset[str] = frozenset()  # these differ, and have entered too recently
+
+    @property
+    def members(self) -> frozenset[str]:
+        """All that take part."""
+        return self.holders | self.entrants
+
+
+def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None:
+    """Find the agreement in the states of one exchange; None if there are no holders."""
+    if agreement := _agreement_of(states):
+        return agreement
+    # Two halves that have just met go on apart once more: some members may have decided already.
+    own = states[me]
+    known = {
+        member: state
+        for member, state in states.items()
+        if state.base == own.base or (member in own.partners and me in state.partners)
+    }
+    return _agreement_of(known)
+
+
+def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
+    counts = Counter(state.base for state in states.values() if state.base)
+    largest = [digest for digest in counts if counts[digest] == max(counts.values()) > 1]
+    if len(largest) != 1:
+        return None
+    holders = frozenset(member for member in states if states[member].base == largest[0])
+    differing = frozenset(states) - holders
+    refused = differing & {member for holder in holders for member in states[holder].refused}
+    invited = frozenset.intersection(*(states[holder].partners for holder in holders))
+    # An entrant that cannot reach all of these would differ again at once.
+    group = holders | invited
+    entrants = frozenset(
+        member
+        for member in (differing & invited) - refused
+        if group - {member} <= states[member].partners
+    )
+    return Agreement(largest[0], holders, entrants, refused)
+
+
+@dataclass(slots=True)
+class _Entries:
+    """A member's recent entries."""
+
+    count: int = 0
+    refused_for: int = 0  # further exchanges
+    held_for: int = 0  # successive exchanges as a holder
+    was_in_vain: bool = False  # whether it has not been a holder since its last entry
+
+
+@dataclass(frozen=True, slots=True)
+class _Moment:
+    """This peer's round, and how many rounds it has really trained. Jumps and repeats part them."""
+
+    round: int
+    trained: int
+
+
+class History:
+    """What a peer remembers of earlier exchanges, for its own entries and those of others."""
+
+    def __init__(self, round: int) -> None:
+        """`round` is the last complete one."""
+        self._entries: dict[str, _Entries] = {}
+        self.on_model_replaced(round)
+
+    def on_model_replaced(self, round: int) -> None:
+        """The new model has no training of this peer that the others lack."""
+        self._start = _Moment(round, 0)
+        self._trained = 0
+        self._mixed_at: dict[str, _Moment] = {}
+        # The members that were in reach in every turn since `_mixed_at`; None before any turn.
+        self._in_reach: set[str] | None = None
+
+    def on_restarted(self, member: str) -> None:
+        """Let a member enter at once, because its owner may have mended the fault."""
+        self._entries.pop(member, None)
+
+    def after_exchange(
+        self,
+        agreement: Agreement | None,
+        *,
+        round: int,
+        trained_rounds: int,
+        in_reach: Collection[str],
+        mixed: Collection[str],
+    ) -> None:
+        """Count the turn that has ended with exchange `round`."""
+        self._trained += trained_rounds
+        self._mixed_at |= dict.fromkeys(mixed, _Moment(round, self._trained))
+        always = in_reach if self._in_reach is None else self._in_reach.intersection(in_reach)
+        self._in_reach = {*always, *mixed}
+
+        holders = agreement.holders if agreement else frozenset()
+        for member, entries in list(self._entries.items()):
+            entries.refused_for = max(0, entries.refused_for - 1)
+            entries.held_for = entries.held_for + 1 if member in holders else 0
+            entries.was_in_vain &= member not in holders
+            if entries.held_for >= FORGIVEN_AFTER:
+                del self._entries[member]
+        for member in agreement.entrants if agreement else ():
+            entries = self._entries.setdefault(member, _Entries())
+            step = 2 if entries.was_in_vain else 1
+            entries.count = min(entries.count + step, len(REFUSED_EXCHANGES))
+            entries.was_in_vain = True
+            entries.refused_for = REFUSED_EXCHANGES[entries.count - 1]
+
+    def refused(self, *, is_last: bool) -> frozenset[str]:
+        """Return the members that may not enter the next exchange. All may enter a run's last one,
+        or the merge would average in a model that was trained alone."""
+        if is_last:
+            return frozenset()
+        return frozenset(member for member in self._entries if self._entries[member].refused_for)
+
+    def own_share(self, holders: Collection[str], *, round: int) -> float:
+        """Return how much of its own model this peer keeps when it enters after `round`.
+
+        That is 0 without a split. Otherwise it is the share of the rounds since the split that this
+        peer has trained: 1 for a half of the network, and nearly 0 for a machine that has slept.
+        """
+        if self._in_reach is None or not self._in_reach.isdisjoint(holders):
+            return 0.0
+        moments = [self._mixed_at.get(holder, self._start) for holder in holders]
+        parted = max(moments, key=lambda moment: moment.round)
+        return min(1.0, (self._trained - parted.trained) / max(1, round - parted.round))

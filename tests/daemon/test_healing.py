@@ -1,0 +1,350 @@
+"""Under a plan, one owner's trouble stays that owner's. Real scripts, in virtual time."""
+
+import dataclasses
+import random
+
+import msgspec
+import networkx
+import pytest
+import trio
+
+from daemon.job.state.messages import Announce, Conditions
+from learner.protocol.messages import LocalDone, Mixed, TakeJointState
+from overlay.machine.reach import Reach
+from tests.daemon.test_plans import (
+    STEPS,
+    UPLOAD_S,
+    Network,
+    check_mean,
+    lines_of,
+    small_model,  # noqa: F401 (a fixture)
+)
+from tests.daemon.unreliable_peers import begin, finish
+from tests.daemon.worlds import have_one_model, seeds
+
+pytestmark = pytest.mark.usefixtures("seldom_heartbeats")
+
+
+@pytest.fixture(autouse=True)
+def no_relays(monkeypatch):
+    """So that a pair that cannot dial each other has no link."""
+    monkeypatch.setattr(Reach, "_relays_to", lambda reach, target: [])
+
+
+async def reach(owner, round):
+    await owner.peer.until(lambda: owner.peer.progress.position.round >= round, 3000)
+
+
+def downloads(network):
+    return [stream for _, _, stream in network.lines.fetched if stream in ("model", "state")]
+
+
+def whole_exchanges(owner):
+    return [
+        row["round"] for row in owner.rows if row["mixed"] and not row.get("plan", {}).get("bits")
+    ]
+
+
+def warnings(owner):
+    return [(event["kind"], event["reason"]) for event in owner.peer.saw("train.warning")]
+
+
+async def run_of(owner):
+    return (await owner.peer.call("job.runs"))["runs"][0]
+
+
+async def end(owners):
+    await finish(owners, 5000)
+    await trio.sleep(30)
+    for owner in owners:
+        print(owner.name, *(f"{row['round']}:{row['mixed']}" for row in owner.rows))
+    assert have_one_model([owner.peer for owner in owners])
+
+
+async def befall(start, owners, event, lasts_s):
+    """Let an event happen to the last owner, or to the last half of them."""
+    owner = owners[-1]
+    print(f"{trio.current_time():.1f} s: {event}, {owner.name}, {lasts_s} s")
+    if event == "join":
+        await owner.start(start)
+    elif event == "restart":
+        owner.crash()
+        await trio.sleep(lasts_s)
+        await owner.start(start)
+    elif event == "pause":
+        owner.peer.job.pause(True)
+        await trio.sleep(lasts_s)
+        owner.peer.job.pause(False)
+    elif event == "hang":
+        owner.hangs[0] = lasts_s
+        await trio.sleep(lasts_s)
+    elif event == "flap":
+        for _ in range(4):
+            await befall(start, owners, "cut", lasts_s / 8)
+            await trio.sleep(lasts_s / 8)
+    else:
+        away = owners[len(owners) // 2 :] if event == "split" else [owner]
+        if event == "sleep":
+            owner.hangs[0] = lasts_s
+        start.cut_off(*(other.name for other in away))
+        await trio.sleep(lasts_s)
+        start.cut_off()
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("event", ["join", "restart", "pause", "hang", "sleep", "cut"])
+async def test_the_others_send_no_whole_message_for_an_owner_that_returns(peers, event):
+    network = Network(lines_of("abcd"), rounds=60, training={"min_peers": 2})
+    owners = network.owners
+    async with peers() as start:
+        await begin(start, owners[:3] if event == "join" else owners)
+        await reach(owners[0], 5)
+        await trio.sleep(1.5)  # a message that reaches only some makes another owner differ too
+        await befall(start, owners, event, 20.0)
+        await end(owners)
+        assert downloads(network) in (["state"], ["model", "state"])
+        for owner in owners[:3]:
+            assert not whole_exchanges(owner)
+            assert min(row["mixed"] for row in owner.rows) == 2
+            assert not warnings(owner)
+        assert owners[0].rows[-3]["mixed"] == 3
+        assert float(owners[0].peer.model()[0]) == pytest.approx(60 * STEPS, rel=0.04)
+
+
+async def test_an_owner_enters_although_its_download_lasts_many_exchanges(peers):
+    network = Network(lines_of("abcd", d=30.0), rounds=60, training={"min_peers": 2})
+    first, *_, joiner = network.owners
+    async with peers() as start:
+        await begin(start, network.owners[:3])
+        await reach(first, 5)
+        await joiner.start(start)
+        await end(network.owners)
+        assert downloads(network) == ["model", "state"]
+        assert not whole_exchanges(first)
+        assert first.rows[-3]["mixed"] == 3
+        assert sum(row["wait_s"] > 25 for row in first.rows) == 1
+        for owner in network.owners:
+            run = await run_of(owner)
+            assert "joined late" in run["owners"][0]["missing"]
+            assert run["last_complete_round"] is None
+
+
+@pytest.mark.parametrize("delay_s", [0.1, 1.0, 2.2])
+@pytest.mark.parametrize("whose", ["all", "a needed owner's"])
+async def test_a_pause_in_which_no_round_can_follow_costs_no_model(peers, whose, delay_s):
+    network = Network(lines_of("abc"), rounds=12, plan={"bits": 3.0, "rounds": 2})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        await trio.sleep(delay_s)
+        if whose == "all":
+            await first.peer.call("job.pause")
+            await trio.sleep(100)
+            assert {owner.peer.progress.state for owner in network.owners} == {"paused"}
+            await first.peer.call("job.resume")
+        else:
+            await befall(start, network.owners, "pause", 100.0)
+        await end(network.owners)
+        check_mean(network)
+        assert not downloads(network)
+        for owner in network.owners:
+            assert {(row["mixed"], row["plan"]["bits"] > 0) for row in owner.rows} == {(2, True)}
+            assert max(row["round_s"] for row in owner.rows) < 20
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("names", ["abcd", "abcde"])
+async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(peers, names):
+    network = Network(lines_of(names), rounds=70, training={"min_peers": 2})
+    owners = network.owners
+    async with peers() as start:
+        await begin(start, owners)
+        await reach(owners[0], 3)
+        await befall(start, owners, "split", 45.0)
+        await end(owners)
+        count, *weights = owners[0].peer.model().tolist()
+        assert sum(weights) / len(weights) / count == pytest.approx((len(names) - 1) / 2, abs=0.2)
+        assert len(whole_exchanges(owners[0])) <= 1
+        for owner in owners:
+            run = await run_of(owner)
+            assert run["is_complete"] is False
+            assert sum("split off" in entry["missing"] for entry in run["owners"]) == 2
+
+
+async def test_a_healthy_ring_is_complete(peers):
+    network = Network(lines_of("abcde"), rounds=6, gossip={"topology": "ring"})
+    async with peers() as start:
+        await network.train(start)
+        assert [(await run_of(owner))["is_complete"] for owner in network.owners] == [True] * 5
+
+
+# By name: the kind of note, its wrong fields, and a part of the warning.
+FAULTS = {
+    "far round": (Conditions, lambda note: {"round": note.round + 10**6}, "names rounds"),
+    "near round": (Conditions, lambda note: {"round": note.round + 5}, "names rounds"),
+    "old round": (Conditions, lambda note: {"round": 1}, "names rounds"),
+    "announced round": (Announce, lambda note: {"round": min(50, note.round + 9)}, ""),
+    "digest": (Conditions, lambda note: {"base": "wrong"}, "keeps losing the joint model"),
+    "steps": (Conditions, lambda note: {"steps_s": 1e6}, "reports a slowness"),
+    "work": (Conditions, lambda note: {"work_s": 500.0}, "reports a slowness"),
+    "rates": (Conditions, lambda note: {"rates": dict.fromkeys(note.rates, 1.0)}, "reports a slow"),
+    "arithmetic": (None, None, "keeps losing the joint model"),
+}
+
+
+def spoil(owner, fault):
+    kind, wrong_fields, _ = FAULTS[fault]
+    local = owner.peer.job.local
+    send = local.send
+
+    def send_wrong(peer, note):
+        is_spoilt = type(note) is kind
+        send(peer, msgspec.structs.replace(note, **wrong_fields(note)) if is_spoilt else note)
+
+    async def compute_wrong(command, *args, **options):
+        reply, data = await call(command, *args, **options)
+        if isinstance(reply, LocalDone | Mixed):
+            reply = dataclasses.replace(reply, base=f"wrong {reply.round}")
+        return reply, data
+
+    local.send = send_wrong
+    if kind is None:
+        call = owner.peer.learner.call
+        owner.peer.learner.call = compute_wrong
+
+
+@pytest.mark.gate
+@pytest.mark.parametrize("fault", FAULTS)
+async def test_healthy_owners_go_on_beside_a_faulty_one_and_name_it(peers, fault):
+    network = Network(lines_of("abc"), rounds=50)
+    *healthy, faulty = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(faulty, 1)
+        spoil(faulty, fault)
+        await end(network.owners)
+        assert downloads(network).count("state") <= 4
+        for owner in healthy:
+            assert [row["round"] for row in owner.all_rows] == list(range(1, 51))
+            assert all(row["mixed"] for row in owner.rows)
+            assert not whole_exchanges(owner)
+            assert owner.share_in_steps() > 0.4  # three entries are much for a run of 50 s
+            assert any(text.startswith(f"c {FAULTS[fault][2]}") for _, text in warnings(owner))
+
+
+async def test_a_tie_blames_neither_side(peers):
+    network = Network(lines_of("ab"), rounds=10)
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(network.owners[1], 1)
+        spoil(network.owners[1], "arithmetic")
+        await end(network.owners)
+        for owner in network.owners:
+            ((_, text),) = warnings(owner)
+            assert text.startswith("the joint models of a, b keep differing, with no majority")
+
+
+async def test_a_wrong_joint_state_is_refused_and_the_next_holder_is_asked(peers):
+    network = Network(lines_of("abc"), rounds=30, training={"min_peers": 2})
+    first, _, last = network.owners
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 2)
+        call = last.peer.learner.call
+
+        async def damage_first(command, answer, payload=(), between=None):
+            if isinstance(command, TakeJointState) and downloads(network).count("state") == 1:
+                payload = [bytearray(len(payload[0]))]
+            return await call(command, answer, payload, between)
+
+        last.peer.learner.call = damage_first
+        await befall(start, network.owners, "pause", 15.0)
+        await end(network.owners)
+        assert len({donor for _, donor, stream in network.lines.fetched if stream == "state"}) == 2
+        assert not whole_exchanges(first)
+
+
+@pytest.mark.parametrize("unlinked_s", [30, 140])
+async def test_a_run_waits_for_a_missing_link_and_names_the_pair(peers, unlinked_s):
+    network = Network(lines_of("abcd"), rounds=40, training={"min_peers": 3})
+    async with peers() as start:
+        start.network._is_open = lambda *ends: set(ends) != {"c", "d"}
+        await begin(start, network.owners)
+        await trio.sleep(unlinked_s)
+        if unlinked_s == 30:
+            assert "no link between c and d" in str(network.owners[2].peer.progress.reason)
+        else:
+            for owner in network.owners:
+                assert "c and d have no link" in str(owner.peer.progress.warnings)
+        del start.network._is_open
+        await end(network.owners)
+        assert not any(owner.peer.progress.warnings for owner in network.owners)
+        assert bool(whole_exchanges(network.owners[0])) == (unlinked_s > 60)
+        assert network.owners[0].plans[-2]["bits"]
+
+
+def rounds_with_most(rows_by_id):
+    """Count from all rows in how many rounds each owner was in the largest group."""
+    graphs = {}
+    for peer, rows in rows_by_id.items():
+        for row in rows:
+            for back in range(row.get("plan", {}).get("rounds", 1)):
+                graph = graphs.setdefault(row["round"] - back, networkx.Graph())
+                graph.add_edges_from((peer, partner) for partner in row["weights"])
+    groups = [
+        max(networkx.connected_components(graph), key=len, default=()) for graph in graphs.values()
+    ]
+    return {peer: sum(peer in group for group in groups) for peer in rows_by_id}
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.parametrize("count", [2, 4, 9])
+async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(peers, count, seed):
+    """Two successive seeds have all events."""
+    events = ["join", "restart", "sleep", "pause", "hang", "split", "flap", "no link", "fault"]
+    random.Random(seed // 2).shuffle(events)
+    events = sorted(events[seed % 2 :: 2], key=lambda event: event != "join")
+    draw = random.Random(seed)
+    upload_s = {name: draw.choice([UPLOAD_S / 2, UPLOAD_S]) for name in "abcdefghi"[:count]}
+    network = Network(upload_s, rounds=200, training={"min_peers": min(2, count - 1)})
+    first, *others = network.owners
+    rows = {owner.name: [] for owner in network.owners}
+    troubled = set()
+    async with peers() as start:
+        await begin(start, network.owners[:-1] if "join" in events else network.owners)
+        await reach(first, 2)
+        for event in events:
+            await trio.sleep(draw.uniform(5, 15))
+            victim = others[-1]
+            lasts_s = draw.choice([2.0, 20.0])
+            if event in ("flap", "fault"):
+                troubled.add(victim.name)
+            if event == "restart":
+                rows[victim.name] += victim.rows
+            if event == "fault":
+                spoil(victim, draw.choice(["far round", "digest", "steps"]))
+                await trio.sleep(lasts_s)
+                del victim.peer.job.local.send
+            elif event == "no link":
+                pair = {first.name, victim.name}
+                start.network._is_open = lambda *ends, pair=pair: set(ends) != pair
+                await befall(start, [victim], "cut", lasts_s)
+                del start.network._is_open
+            else:
+                await befall(start, [first, *others], event, lasts_s)
+            draw.shuffle(others)
+        await end(network.owners)
+
+        assert first.rows[-1]["mixed"] == count - 1
+        truth = rounds_with_most(
+            {owner.peer.id: rows[owner.name] + owner.rows for owner in network.owners}
+        )
+        for owner in network.owners:
+            if not 175 < min(truth.values()) < 185:
+                assert (await run_of(owner))["is_complete"] == (min(truth.values()) >= 180)
+            for kind, text in warnings(owner):
+                is_of_link = "no link" in text and "no link" in events
+                is_of_fault = text[0] in troubled or (troubled and "no majority" in text)
+                assert kind == "alone" or is_of_link or is_of_fault, text
+            assert not owner.peer.progress.warnings
