@@ -1,7 +1,7 @@
 """Eight sites on bad lines train one model, while the things of real weeks happen to them.
 
     python -m benchmarks.weeks [--minutes 25] [--seed 1] [--calm FILE] [--sites 8]
-        [--hidden N N] [--no-stranger] [--control] [--json]
+        [--hidden N N] [--script] [--no-stranger] [--control] [--json]
 
 Each site is a network namespace with a slow line of its own: every second one has 30 Mbit/s, the
 others have 4. They train a model of 20 MB with real daemons. Lines are cut, machines suspended,
@@ -18,6 +18,9 @@ Exit code 1 if an invariant is broken:
   of one transfer of the model on its line; after anything else, within two minutes;
 - in its first ten minutes a daemon may take memory, then at most 20 MB more (use --minutes 60).
 
+With --script, a training script takes the steps, with the default algorithm and the automatic plan.
+Its model has 1 MB. No stranger visits, and a return may take two minutes.
+
 With --control, nothing happens at the times of the events, and the same is checked. What breaks
 then is due to the slow lines alone.
 
@@ -30,12 +33,14 @@ from __future__ import annotations
 
 import argparse
 import json
+import shlex
 import statistics
 import sys
 import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -44,6 +49,8 @@ import numpy as np
 from benchmarks.helpers.processes import machine
 from benchmarks.weeks import events
 from benchmarks.weeks.invariants import (
+    BACK_S,
+    RESTARTED_S,
     Event,
     Record,
     back_after_s,
@@ -59,6 +66,7 @@ from cli.local.run import Peer, all_there
 
 SITES = 8
 HIDDEN = [2048, 2304]  # 4,874,506 values of float32, with little to compute
+SCRIPT_HIDDEN = [448, 512]
 FAST_MBIT, SLOW_MBIT, CALM_MBIT = 30.0, 4.0, 1000.0
 CALM_ROUNDS = 60
 START_S, ROUND_S = 300.0, 60.0  # at most, on a busy machine
@@ -85,6 +93,33 @@ evaluate_every = 1
 wire = "int8"
 degree = 4
 """
+SCRIPT_JOB = """
+name = "weeks"
+model.name = "script"
+training.rounds = {rounds}
+training.evaluate_every = 1
+"""
+
+
+@dataclass(frozen=True)
+class Training:
+    """What the sites train."""
+
+    hidden: list[int]
+    is_script: bool
+
+    def job(self, sites: int, rounds: int) -> str:
+        """The job's file."""
+        template = SCRIPT_JOB if self.is_script else JOB
+        return template.format(sites=sites, rounds=rounds, hidden=self.hidden)
+
+    def flags(self, part: int, sites: int) -> tuple[str, ...]:
+        """The flags of the daemon with this part, counted from 1."""
+        if not self.is_script:
+            return "--part", f"{part}/{sites}"
+        script = Path(__file__).with_name("script.py")
+        words = [sys.executable, script, *self.hidden, part - 1, sites]
+        return "--approve", "--train", shlex.join(map(str, words))
 
 
 def main(argv: list[str] | None = None) -> int:
@@ -100,13 +135,15 @@ def main(argv: list[str] | None = None) -> int:
     add("--calm", type=Path, metavar="FILE", help="accuracies of the undisturbed run")
     add("--keep", type=Path, metavar="DIR", help="a new folder for the sites' data and logs")
     add("--sites", type=int, default=SITES, help=f"two or more ({SITES})")
-    add("--hidden", type=int, nargs=2, default=HIDDEN, metavar="N", help="the layers of the model")
+    add("--hidden", type=int, nargs=2, metavar="N", help="the layers of the model")
+    add("--script", action="store_true", help="train a script under a plan")
     add("--no-stranger", action="store_true", help="it may try for a minute to reach the founder")
     add("--control", action="store_true", help="leave out all trouble, but keep the slow lines")
     add("--json", action="store_true", help="print one JSON object")
     arguments = parser.parse_args(argv)
     if arguments.sites < 2:
         parser.error("--sites is 2 or more")
+    hidden = arguments.hidden or (SCRIPT_HIDDEN if arguments.script else HIDDEN)
     interrupt_on_sigterm()
     with ExitStack() as stack:
         temporary = tempfile.TemporaryDirectory(prefix="gossipd-weeks-", ignore_cleanup_errors=True)
@@ -117,8 +154,8 @@ def main(argv: list[str] | None = None) -> int:
             arguments.seed,
             arguments.calm,
             count=arguments.sites,
-            hidden=arguments.hidden,
-            has_stranger=not arguments.no_stranger,
+            training=Training(hidden, arguments.script),
+            has_stranger=not (arguments.no_stranger or arguments.script),
             is_control=arguments.control,
         )
     if arguments.json:
@@ -137,7 +174,7 @@ def measure(
     calm_file: Path | None,
     *,
     count: int,
-    hidden: list[int],
+    training: Training,
     has_stranger: bool,
     is_control: bool,
 ) -> dict[str, Any]:
@@ -149,7 +186,7 @@ def measure(
             60 * minutes,
             seed,
             count,
-            hidden,
+            training,
             has_stranger=has_stranger,
             is_control=is_control,
         )
@@ -158,7 +195,7 @@ def measure(
     )
     ended = time.time()
     rounds = max((r.rounds[-1].number for r in records if r.rounds), default=CALM_ROUNDS)
-    calm = undisturbed(folder / "calm", rounds, calm_file, count, hidden)
+    calm = undisturbed(folder / "calm", rounds, calm_file, count, training)
     return {
         "machine": facts,
         "seed": seed,
@@ -177,7 +214,9 @@ def measure(
             for event in happened
             if {*event.sites} <= {record.name for record in records}  # not for the stranger
         },
-        "broken": broken(records, happened, calm, ended),
+        "broken": broken(
+            records, happened, calm, ended, back_s=RESTARTED_S if training.is_script else BACK_S
+        ),
     }
 
 
@@ -186,7 +225,7 @@ def disturbed(
     length_s: float,
     seed: int,
     count: int,
-    hidden: list[int],
+    training: Training,
     *,
     has_stranger: bool,
     is_control: bool,
@@ -204,7 +243,7 @@ def disturbed(
             for n, line in enumerate(lines)
         ]
         *members, stranger = sites
-        ticket = start(members, FOR_EVER, hidden)
+        ticket = start(members, FOR_EVER, training)
         stranger.flags = ("--join", ticket, "--data", f"npz:{_strange_data(folder)}")
         began, happened = time.time(), []
         steps = sorted(
@@ -231,7 +270,7 @@ def disturbed(
 
 
 def undisturbed(
-    folder: Path, rounds: int, file: Path | None, count: int, hidden: list[int]
+    folder: Path, rounds: int, file: Path | None, count: int, training: Training
 ) -> list[float]:
     """The mean accuracy of all sites after each round; from the file if it has enough of them, or
     if they do not change any more."""
@@ -242,7 +281,7 @@ def undisturbed(
     with ExitStack() as stack:
         lines = stack.enter_context(open_lines([CALM_MBIT] * count))
         sites = [stack.enter_context(open_site(n, line, folder)) for n, line in enumerate(lines)]
-        start(sites, rounds, hidden)
+        start(sites, rounds, training)
 
         def all_finished() -> bool:
             for site in sites:
@@ -256,25 +295,25 @@ def undisturbed(
         for row in site.record.rounds:
             if row.accuracy is not None:
                 by_round.setdefault(row.number, []).append(row.accuracy)
-    found = [statistics.fmean(by_round[number]) for number in sorted(by_round)]
+    found: list[float] = []
+    for number in sorted(by_round):  # a turn of several rounds has one evaluation
+        found += [statistics.fmean(by_round[number])] * (number - len(found))
     if file is not None:
         file.write_text(json.dumps(found))
     return found
 
 
-def start(sites: Sequence[Site], rounds: int, hidden: list[int]) -> str:
+def start(sites: Sequence[Site], rounds: int, training: Training) -> str:
     """Start all daemons, then the job, and wait until all train. Returns a ticket for others.
     Raises PeerFailed, TimeoutError."""
     join: tuple[str, ...] = ()
     for part, site in enumerate(sites, 1):
-        site.flags = (*join, "--part", f"{part}/{len(sites)}")
+        site.flags = (*join, *training.flags(part, len(sites)))
         site.start()
         join = ("--join", sites[0].peer.ticket)
     peers = [Peer(site.peer) for site in sites]
     wait_until(lambda: all_there(peers), START_S, "all sites know each other", poll_s=LOOK_S)
-    sites[0].peer.call(
-        "job.submit", toml=JOB.format(sites=len(sites), rounds=rounds, hidden=hidden)
-    )
+    sites[0].peer.call("job.submit", toml=training.job(len(sites), rounds))
 
     def all_train() -> bool:
         for site in sites:

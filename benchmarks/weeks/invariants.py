@@ -73,12 +73,17 @@ class Event:
 
 
 def broken(
-    records: Sequence[Record], events: Sequence[Event], calm: Sequence[float], ended: float
+    records: Sequence[Record],
+    events: Sequence[Event],
+    calm: Sequence[float],
+    ended: float,
+    *,
+    back_s: float = BACK_S,
 ) -> list[str]:
     """All that does not hold. `calm` has the accuracy of the undisturbed run after each round."""
     return [
         *_losses(records, events),
-        *_late(records, events, ended),
+        *_late(records, events, ended, back_s),
         *_behind_calm(records, calm),
         *_growth(records),
     ]
@@ -116,14 +121,16 @@ def back_after_s(records: Sequence[Record], event: Event) -> float | None:
     return min(mixed) - event.ended if mixed else None
 
 
-def _late(records: Sequence[Record], events: Sequence[Event], ended: float) -> Iterator[str]:
+def _late(
+    records: Sequence[Record], events: Sequence[Event], ended: float, back_s: float
+) -> Iterator[str]:
     """Every site returns by itself and soon."""
     rates = {record.name: record.mbit for record in records}
     for event in events:
         if not {*event.sites} <= rates.keys():
             continue  # a stranger
         transfer_s = 8 * MODEL_MB / max(rates[name] for name in event.sites)
-        limit_s = max(BACK_S, transfer_s) if event.away else RESTARTED_S
+        limit_s = max(back_s, transfer_s) if event.away else RESTARTED_S
         after_s = back_after_s(records, event)
         if after_s is None and ended - event.ended > limit_s:
             yield f"no other site trained with it again, so a command would be needed: {event}"

@@ -229,6 +229,11 @@ FORMS = [
     ),
     Form("statistics --only large --rows 600", "large 600 23 # # # # #", needs=("statsmodels",)),
     Form(
+        "weeks --script --sites 2 --hidden 8 8 --minutes 0",
+        "calm_accuracy: #",
+        programs=("tc",),
+    ),
+    Form(
         "weeks --sites 2 --hidden 8 8 --minutes 0.05 --no-stranger",
         "calm_accuracy: #…'site1': {'round': #, 'accuracy': #",
         programs=("tc", "cc"),
@@ -237,6 +242,7 @@ FORMS = [
 # Programs that benchmarks start.
 HELPERS = (
     "helpers.",
+    "weeks.script",
     "goodput.programs",
     "rounds.flower_app",
     "rounds.line",
