@@ -158,6 +158,7 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         """The correction and the momentum exist only together, so a missing one is zero."""
         memory = self.algorithm.memory
         own = {name: memory[name] for name in (*OWN, *OF_THE_MESSAGE, "round") if name in memory}
+        own.pop("norm", None)  # its gradients have shrunk while it trained alone
         memory = {"beta": torch.zeros(1, 1, dtype=CORRECTION_DTYPE)} | own | state
         for name in HISTORY:
             if name not in memory:

@@ -135,7 +135,8 @@ class JointModel:
         """Change to the others' joint state, between a turn and `encode`. Raises LearnerError.
 
         The script's weights stay. The remainder takes the move of the base instead, so the next
-        message has this turn's steps, plus `own_share` · (old base − new base).
+        message has this turn's steps, plus `own_share` · (old base − new base). After a turn alone,
+        `dpsgd` has no old base, and the weights after the turn stand in for it.
         """
         state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
         self._ensure_start()

@@ -25,9 +25,9 @@ from dataclasses import dataclass
 from learner.job.member_state import MemberState
 
 # For how many exchanges the next entry is refused, after a member's first, second, … entry. An
-# entry takes about as long as two turns of four owners. One that was in vain counts twice.
-REFUSED_EXCHANGES = (2, 8, 32, 128)
-FORGIVEN_AFTER = 8  # successive exchanges as a holder; a guess
+# entry takes about as long as two turns of four owners.
+REFUSED_EXCHANGES = (2, 16, 128)
+FORGIVEN_AFTER = 3  # successive exchanges as a holder; a guess
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,8 +66,12 @@ def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
         return None
     holders = frozenset(member for member in states if states[member].base == largest[0])
     differing = frozenset(states) - holders
-    refused = differing & {member for holder in holders for member in states[holder].refused}
-    invited = frozenset.intersection(*(states[holder].partners for holder in holders))
+    # One faulty holder must not keep a member out: a refusal needs a majority, and a list of
+    # partners without any holder is ignored.
+    refusals = Counter(member for holder in holders for member in states[holder].refused)
+    refused = frozenset(member for member in differing if 2 * refusals[member] > len(holders))
+    lists = [states[holder].partners for holder in holders if states[holder].partners & holders]
+    invited = frozenset.intersection(*lists) if lists else frozenset()
     # An entrant that cannot reach all of these would differ again at once.
     group = holders | invited
     entrants = frozenset(
@@ -85,7 +89,6 @@ class _Entries:
     count: int = 0
     refused_for: int = 0  # further exchanges
     held_for: int = 0  # successive exchanges as a holder
-    was_in_vain: bool = False  # whether it has not been a holder since its last entry
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,14 +138,11 @@ class History:
         for member, entries in list(self._entries.items()):
             entries.refused_for = max(0, entries.refused_for - 1)
             entries.held_for = entries.held_for + 1 if member in holders else 0
-            entries.was_in_vain &= member not in holders
             if entries.held_for >= FORGIVEN_AFTER:
                 del self._entries[member]
         for member in agreement.entrants if agreement else ():
             entries = self._entries.setdefault(member, _Entries())
-            step = 2 if entries.was_in_vain else 1
-            entries.count = min(entries.count + step, len(REFUSED_EXCHANGES))
-            entries.was_in_vain = True
+            entries.count = min(entries.count + 1, len(REFUSED_EXCHANGES))
             entries.refused_for = REFUSED_EXCHANGES[entries.count - 1]
 
     def refused(self, *, is_last: bool) -> frozenset[str]:
@@ -158,8 +158,10 @@ class History:
         That is 0 without a split. Otherwise it is the share of the rounds since the split that this
         peer has trained: 1 for a half of the network, and nearly 0 for a machine that has slept.
         """
-        if self._in_reach is None or not self._in_reach.isdisjoint(holders):
+        # Members of this peer's own half may have entered before it.
+        other_half = set() if self._in_reach is None else set(holders) - self._in_reach
+        if 2 * len(other_half) <= len(holders):
             return 0.0
-        moments = [self._mixed_at.get(holder, self._start) for holder in holders]
+        moments = [self._mixed_at.get(holder, self._start) for holder in other_half]
         parted = max(moments, key=lambda moment: moment.round)
         return min(1.0, (self._trained - parted.trained) / max(1, round - parted.round))

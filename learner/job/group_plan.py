@@ -128,11 +128,11 @@ def decide(
     """
     own = states[me]
     shortest_turn = next_turn(job, Plan(), overlap=own.overlap, rounds_left=rounds_left)
-    # As many partners head for a later exchange, as after a join. Catch up, and exchange nothing.
+    # Partners head for a later exchange, as after a join. Catch up, and exchange nothing. But a
+    # group does not follow a single member.
     counts = Counter(state.round for state in states.values())
-    if is_with_all and any(
-        counts[later] >= counts[own.round] for later in counts if later > own.round
-    ):
+    most_ahead = max((counts[later] for later in counts if later > own.round), default=0)
+    if is_with_all and most_ahead >= min(2, counts[own.round]):
         return Decision(next_turn=shortest_turn, partners=())
     states = {member: state for member, state in states.items() if state.round == own.round}
     # Neighbours that plan separately could not agree on a span.
@@ -161,9 +161,10 @@ def decide(
             return replace(gossip, form=ChangesOfCopy(name), bits=bits)
         return gossip
 
-    if any(state.group != own.group for state in others.values()):
-        gossip = replace(gossip, partial_exchanges=last.partial_exchanges + 1)
     agreement = agreement_at(me, states)
+    refused = agreement.refused if agreement else frozenset()
+    if len({states[member].group for member in states.keys() - refused}) > 1:
+        gossip = replace(gossip, partial_exchanges=last.partial_exchanges + 1)
     do_all_agree = agreement is not None and agreement.holders == states.keys()
     if agreement and (do_all_agree or gossip.partial_exchanges <= MAX_PARTIAL_EXCHANGES):
         # Only the holders' states are sure to have reached all members in time.

@@ -60,6 +60,11 @@ def why_no_plan(job: Job) -> str:
     return next((name for name, applies in obstacles.items() if applies), "")
 
 
+def has_steady_partners(job: Job) -> bool:
+    """Whether all rounds have the same partners, who wait for each other."""
+    return job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
+
+
 def may_have_plan(job: Job) -> bool:
     """Whether a job names a plan, or gossipd may have given it one (`learner.job.defaults`)."""
     is_possible = job.plan.is_named or (job.trains_script and not job.training.delay)

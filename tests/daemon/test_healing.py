@@ -8,7 +8,7 @@ import networkx
 import pytest
 import trio
 
-from daemon.job.state.messages import Announce, Conditions
+from daemon.job.state.messages import Announce, Conditions, TrainState
 from learner.protocol.messages import LocalDone, Mixed, TakeJointState
 from overlay.machine.reach import Reach
 from tests.daemon.test_plans import (
@@ -153,9 +153,10 @@ async def test_a_pause_in_which_no_round_can_follow_costs_no_model(peers, whose,
             assert max(row["round_s"] for row in owner.rows) < 20
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("names", ["abcd", "abcde"])
-async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(peers, names):
+@pytest.mark.parametrize(("names", "split_off"), [("abcd", 4), ("abcde", 2)])
+async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(
+    peers, names, split_off
+):
     network = Network(lines_of(names), rounds=70, training={"min_peers": 2})
     owners = network.owners
     async with peers() as start:
@@ -169,7 +170,33 @@ async def test_both_halves_of_a_long_split_are_mixed_and_the_run_is_incomplete(p
         for owner in owners:
             run = await run_of(owner)
             assert run["is_complete"] is False
-            assert sum("split off" in entry["missing"] for entry in run["owners"]) == 2
+            assert sum("split off" in entry["missing"] for entry in run["owners"]) == split_off
+
+
+async def test_a_majority_that_returns_does_not_discard_the_training_of_the_others(peers):
+    network = Network(lines_of("abcde"), rounds=30, training={"min_peers": 2})
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(network.owners[0], 4)
+        async with trio.open_nursery() as nursery:
+            for owner in network.owners[2:]:
+                nursery.start_soon(befall, start, [owner], "pause", 12.0)
+        await end(network.owners)
+        assert float(network.owners[0].peer.model()[0]) == pytest.approx(30 * STEPS, rel=0.05)
+
+
+@pytest.mark.parametrize("event", ["pause", "cut"])
+async def test_an_owner_that_is_away_again_and_again_enters_each_time(peers, event):
+    network = Network(lines_of("abc"), rounds=90, training={"min_peers": 2}, plan={"bits": 3.0})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        for _ in range(4):
+            await first.peer.until(lambda: [row["mixed"] for row in first.rows[-4:]] == [2] * 4, 60)
+            await befall(start, network.owners, event, 9.0)
+        await end(network.owners)
+        assert not whole_exchanges(first)
+        assert not warnings(first)
 
 
 async def test_a_healthy_ring_is_complete(peers):
@@ -185,6 +212,12 @@ FAULTS = {
     "near round": (Conditions, lambda note: {"round": note.round + 5}, "names rounds"),
     "old round": (Conditions, lambda note: {"round": 1}, "names rounds"),
     "announced round": (Announce, lambda note: {"round": min(50, note.round + 9)}, ""),
+    "reported round": (
+        TrainState,
+        lambda note: {"round": min(49, note.round + 20)},
+        "names rounds",
+    ),
+    "digest and group": (Conditions, lambda note: {"base": "wrong", "group": 1}, "keeps losing"),
     "digest": (Conditions, lambda note: {"base": "wrong"}, "keeps losing the joint model"),
     "steps": (Conditions, lambda note: {"steps_s": 1e6}, "reports a slowness"),
     "work": (Conditions, lambda note: {"work_s": 500.0}, "reports a slowness"),
@@ -214,7 +247,6 @@ def spoil(owner, fault):
         owner.peer.learner.call = compute_wrong
 
 
-@pytest.mark.gate
 @pytest.mark.parametrize("fault", FAULTS)
 async def test_healthy_owners_go_on_beside_a_faulty_one_and_name_it(peers, fault):
     network = Network(lines_of("abc"), rounds=50)

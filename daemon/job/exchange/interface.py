@@ -148,6 +148,9 @@ class PlansTurns(Protocol):
     def joint_partners(self) -> tuple[str, ...]:
         """After `encode`: the linked members with which this peer makes the next joint model."""
 
+    def doubts(self, peer: str) -> bool:
+        """Whether this neighbour alone is no reason to jump to its round."""
+
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """Return the message to send, from the learner's reply to the turn. Raises LearnerFailed,
         LearnerDied."""
@@ -159,6 +162,9 @@ class NoPlan:
     turn = UNPLANNED
     warning = NO_MESSAGE
     joint_partners: tuple[str, ...] = ()
+
+    def doubts(self, peer: str) -> bool:
+        return False
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         return message

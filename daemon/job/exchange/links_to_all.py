@@ -43,16 +43,17 @@ def unlinked(local: LocalPeer) -> set[str]:
 
 async def await_first_links(local: LocalPeer) -> None:
     """Wait for the missing links. Without them, whole models would fill the lines over which they
-    have to be opened."""
+    have to be opened. A member is awaited in vain only once."""
     me = local.name_of(local.overlay.my_id)
     with local.doing(None) as status, trio.move_on_after(FIRST_LINKS_S):
-        while missing := unlinked(local):
+        while not local.pause and (missing := unlinked(local) - local.never_linked):
             reason = f"there is no link between {me} and {local.names_of(missing)} yet"
             status.change(Activity(State.WAITING, reason))
             local.send_state()  # the partners do not wait for a silent peer
             with trio.move_on_after(REPORT_S):
-                while missing == unlinked(local):
+                while not local.pause and missing <= unlinked(local):
                     await local.changed()
+    local.never_linked = unlinked(local)
 
 
 def choose_graph(local: LocalPeer, job: Job) -> None:

@@ -20,6 +20,7 @@ Rules kept here:
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from functools import partial
@@ -109,6 +110,9 @@ class Planner:
         self._own_conditions: Conditions | None = None  # as they were sent last
         self._mixed_with: Collection[str] = ()  # in the last exchange
         self._turn_began = 0.0
+        # A model that was fetched in a run's course is outdated. Several joiners with that model
+        # must not outvote the members that have trained on, so it gets no digest.
+        self._is_copied = False
         # The digest of the joint model: '' if there is none, None while only the learner knows it.
         self._base: str | None = None
         # By peer: the name of the copy of its model that the learner keeps.
@@ -140,6 +144,16 @@ class Planner:
     def may_compress(self) -> bool:
         """Whether a message may be compressed, which it is only after conditions have travelled."""
         return bool(self._own_conditions or self._notes.newest)
+
+    @property
+    def _sharing(self) -> Collection[str]:
+        """The partners with which the last exchange has made a joint model."""
+        return self._mixed_with if self.joint_partners else ()
+
+    def doubts(self, peer: str) -> bool:
+        """See `PlansTurns`."""
+        has_just_mixed = self._is_with_all and peer in self._mixed_with
+        return peer in self._notes.impossible or (has_just_mixed and len(self._mixed_with) > 1)
 
     def is_ahead(self, peer: str) -> bool:
         """Whether a partner may head for a later exchange, and then will not announce this one."""
@@ -186,6 +200,7 @@ class Planner:
     def on_model_replaced(self) -> None:
         """Like `begin_anew`, with another model."""
         self.begin_anew()
+        self._is_copied = self._local.progress.position.round > 0
         self._history.on_model_replaced(self._local.progress.position.round)
 
     async def give_state(self, peer: str, number: int) -> Blob:
@@ -264,7 +279,8 @@ class Planner:
         self._times.on_steps(done, self.turn.span)
         if self._base is None:  # `begin` could not send them without the base
             self._copy_names = done.copy_names
-            self._publish_conditions(done.base)
+            self._publish_conditions("" if self._is_copied else done.base)
+        self._is_copied = False
         decision = self._decide(await self._await_conditions())
         self.waited_s = trio.current_time() - began
 
@@ -330,7 +346,7 @@ class Planner:
             self.decision.agreement,
             round=trained.round,
             trained_rounds=0 if trained.is_idle else self.turn.span,
-            in_reach=self._local.view.states().keys() & self._local.overlay.links.keys(),
+            in_reach=self._training_within(math.inf),
             mixed=received,
         )
         self._notes.end_turn(trained.round)
@@ -345,12 +361,17 @@ class Planner:
         return self._local.progress.ending.last_round or self._job.training.rounds
 
     def _partners(self) -> list[str]:
+        """List the members that are near enough to plan with. One that sits out may be a turn
+        behind, and its last announcement another turn."""
+        return self._training_within(2 * self.lead + 1 if self._is_with_all else self.lead)
+
+    def _training_within(self, lead: float) -> list[str]:
         """List the linked members that train with this peer, unless their lines are too slow."""
         local = self._local
         linked = set(local.overlay.links)
         if not self._is_with_all:
             linked &= local.overlay.graph.mixing(local.overlay.my_id, 0).keys()
-        partners = local.view.partners(local.train_state(), linked, lead=self.lead)
+        partners = local.view.partners(local.train_state(), linked, lead=lead)
         return [peer for peer in partners if not self._gathering.is_slow(peer)]
 
     def _unlinked(self) -> list[str]:
@@ -377,7 +398,7 @@ class Planner:
             self.turn.span,
             self.turn.overlap,
             base,
-            group_digest([me, *partners]),
+            group_digest([me, *self._training_within(math.inf)]),
             times.steps_s,
             times.work_s,
             {short(peer): max(rate, witness.min_rate) for peer, rate in rates.items()},
@@ -433,11 +454,10 @@ class Planner:
                     if self._gathering.may_announce(peer, self.exchange_round, began)
                 ]
                 local.progress.waits.wait_for(awaited, trio.current_time())
-                sharing = self._mixed_with if self.joint_partners else ()
                 if awaited:
                     with trio.move_on_after(CHECK_S):
                         await local.changed()
-                elif not await self.pauses.wait(partial(self._without_note, sharing)):
+                elif not await self.pauses.wait(partial(self._without_note, self._sharing)):
                     return later | self._notes_to_plan_with(partners)
         finally:
             local.progress.waits.wait_for((), trio.current_time())
@@ -451,9 +471,9 @@ class Planner:
     def _notes_to_plan_with(self, partners: Collection[str]) -> dict[str, Conditions]:
         """Members with a joint model must all plan from the same notes, whenever each decides. So a
         partner of the last exchange counts even if it has stopped during this turn."""
-        sharing = self._mixed_with if self.joint_partners else ()
+        members = {*partners, *self._sharing}
         notes = self._notes.of_exchange(self.exchange_round)
-        return {peer: note for peer, note in notes.items() if peer in partners or peer in sharing}
+        return {peer: note for peer, note in notes.items() if peer in members}
 
     def _decide(self, notes: dict[str, Conditions]) -> Decision:
         """Decide on this exchange and the next turn, from the partners' conditions."""

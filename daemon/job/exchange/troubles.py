@@ -19,7 +19,7 @@ WRONG_TIMES = "{} reports a slowness that no partner has seen, so the plan ignor
 DIFFERS = "{} keeps losing the joint model on which the others agree, so it is left out for now"
 TIE = "the joint models of {} keep differing, with no majority, so whole models are sent"
 TIE_REMEDY = "one of these machines or lines is faulty; their owners should restart gossipd"
-NO_LINK = "{} have no link to each other, which compression needs"
+NO_LINK = "{} have no link to each other, so they do not mix, and a plan cannot compress"
 LINK_REMEDY = "open the port of one of them, or add a relay: gossipd manual relays"
 
 

@@ -49,7 +49,7 @@ from daemon.job.state.metric_drops import (
 from daemon.job.state.round_result import RoundResult
 from gossipd.messages import NO_MESSAGE
 from gossipd.tasks.metrics import METRICS, is_larger_better
-from learner.job.plans import STEADY_TOPOLOGIES
+from learner.job.plans import has_steady_partners
 from learner.job.settings import Job
 
 COLLAPSED = "collapsed"  # the kind of the warning
@@ -173,7 +173,7 @@ class Series:
             return None
         drop = MetricDrop(self._name, number, level, value, limit)
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
-        is_soon_after = self.regrouped_round > 0 and values_since <= RECENT // 2
+        is_soon_after = self.regrouped_round > 0 and values_since < RECENT
         if not is_soon_after or self._explodes(value):
             return drop
         if self._name == TRAINING_LOSS:
@@ -263,7 +263,7 @@ class Collapse:
         """Check a round's metrics. The verdict has a warning from a collapse until the model has
         recovered.
         """
-        if result.round <= self._data_since:
+        if result.round <= self._data_since or result.sits_out:
             return Verdict()
         partners = result.neighbours or 0
         # There are more partners than in any recent round. The new partner may bring other data, so
@@ -301,9 +301,7 @@ class Collapse:
 
     def _has_regrouped(self, result: RoundResult) -> bool:
         """Whether partners have come or gone, or this peer has missed their rounds."""
-        job = self._job
-        is_steady = job.training.mode == "sync" and job.gossip.topology in STEADY_TOPOLOGIES
-        if not is_steady or not self._partners or result.neighbours is None:
+        if not has_steady_partners(self._job) or not self._partners or result.neighbours is None:
             return False
         has_jumped = result.neighbours > 0 and result.round - result.span > self._last_round
         return has_jumped or result.neighbours != self._partners[-1]

@@ -13,9 +13,8 @@ from __future__ import annotations
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
-from daemon.job.scripts.expected import STARTING
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import REASON, SCRIPT, SLOW, STATEMENT, Topic
+from daemon.job.state.topics import REASON, SCRIPT, SLOW, STARTING, STATEMENT, Topic
 from learner.job import reasons
 
 # The default reason for each training state, if no specific one is set.

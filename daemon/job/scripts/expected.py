@@ -22,11 +22,10 @@ from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
-from daemon.job.state.topics import SCRIPT
+from daemon.job.state.topics import SCRIPT, STARTING
 
 HAS_TRAINED_KEY = "trained last script run"  # the key in the daemon's database
-# The texts of the notice.
-STARTING = "starting"  # `gossipd run` has started the script, which has not found its run yet
+# The texts of the notice, beside STARTING.
 ATTACHED = "attached "  # followed by the id of the run to which the script was sent last
 EXPECTED = "expected"  # any other expected member
 

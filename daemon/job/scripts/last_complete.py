@@ -41,8 +41,11 @@ MIN_RETURN_ROUNDS = 2
 class LastComplete:
     """Saves and deletes that model in one run."""
 
-    def __init__(self, local: LocalPeer, learner: Learner, *, job: Job, folder: Path) -> None:
-        """`folder` holds the run's checkpoints."""
+    def __init__(
+        self, local: LocalPeer, learner: Learner, *, job: Job, folder: Path, have_trained: Set[str]
+    ) -> None:
+        """`folder` holds the run's checkpoints. `have_trained` are the members that have trained
+        the run before this start."""
         self._local = local
         self._learner = learner
         self._job = job
@@ -50,7 +53,7 @@ class LastComplete:
         self._path = folder / FILE
         # Whether all owners train, either from the beginning or after a return.
         self._is_group_complete = False
-        self._have_trained: set[str] = set()
+        self._have_trained = set(have_trained)
         # The last round in which an owner was absent after all had trained; None if there is none.
         self._last_absence: int | None = None
 

@@ -57,7 +57,7 @@ from daemon.job.state.topics import (
     UNMIXED,
 )
 from learner.job import reasons
-from learner.job.plans import STEADY_TOPOLOGIES
+from learner.job.plans import has_steady_partners
 from learner.job.settings import Job
 from overlay.identity.ids import short
 from overlay.wire.records import State as MemberState
@@ -102,6 +102,7 @@ class RunOwners:
         # since.
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
         self._absences: dict[str, _Absence] = {}  # the last one of each member
+        self._absent_rounds = Counter[str]()  # how long each of those has lasted
         # The members that had a reason for not training at the last check.
         self._absent: Set[str] = set()
         # By member: in how many rounds this peer has seen it train.
@@ -121,7 +122,7 @@ class RunOwners:
         stopped = local.members.left_out | local.members.ended
         training = {
             peer
-            for peer in self._trained() - stopped
+            for peer in self.trained() - stopped
             if local.overlay.members.is_live(peer) and not local.view.lost_for_s(peer)
         }
         training.discard(self._me)
@@ -133,6 +134,8 @@ class RunOwners:
         previous_round = self._last_round or result.round - result.span
         for peer in training:
             self._seen_rounds[peer] += max(0, result.round - previous_round)
+        for peer in self._absent - training:
+            self._absent_rounds[peer] += max(0, result.round - previous_round)
         self._note_partners(result, neighbours)
         self.training = training
         self._last_round = result.round
@@ -142,7 +145,7 @@ class RunOwners:
         """Where partners take turns, or exchange in the background, one round's messages say little
         about a split. So these neighbours count in every round."""
         mixed = [*(result.weights or ()), *result.slow_peers]
-        partners = mixed if self._is_steady else neighbours
+        partners = mixed if has_steady_partners(self._job) else neighbours
         if (tally := self._local.contribution.tally) is not None:
             first = result.round - result.span + 1
             names = set(map(short, partners))
@@ -211,7 +214,7 @@ class RunOwners:
     def _me(self) -> str:
         return self._local.overlay.my_id
 
-    def _trained(self) -> set[str]:
+    def trained(self) -> set[str]:
         """Return the members that have sent a statement about this run, and so have trained it."""
         return {notice.peer for notice in self._notices.about(STATEMENT.name, self._run)}
 
@@ -233,7 +236,7 @@ class RunOwners:
             for peer in expected
             if table.get(peer) is not None and peer not in table.revocations
         }
-        return {peer for peer in members if not local.ignores(peer)} | self._trained() | {self._me}
+        return {peer for peer in members if not local.ignores(peer)} | self.trained() | {self._me}
 
     def _are_notices_due(self) -> bool:
         """Whether a member has its final model, but has not called `post` yet. Only releases that
@@ -253,6 +256,7 @@ class RunOwners:
         for peer in current.keys() - self._absent:
             round = self._last_round if self._seen_rounds[peer] else 0
             self._absences[peer] = _Absence(current[peer], round)
+            self._absent_rounds[peer] = 0
         self._absent = current.keys()
 
     def _current_reasons(self) -> dict[str, str]:
@@ -317,7 +321,7 @@ class RunOwners:
         ending = self._final_models.training() | self._final_models.merging()
         partners = self._notices.read(PARTNERS, self._run)
         split_off = mixed_rounds.rounds_split_off(
-            {short(peer): mixed for peer, mixed in partners.items()}, me=short(self._me)
+            {short(peer): mixed for peer, mixed in partners.items()}
         )
         for owner in present:
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
@@ -335,16 +339,12 @@ class RunOwners:
                 # If it has trained enough rounds, then too few of its updates have reached a
                 # partner.
                 was_alone = owner.peer in reports and reports[owner.peer].trained >= needed_rounds
+                was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
-
-    @property
-    def _is_steady(self) -> bool:
-        """Whether all rounds have the same partners, who wait for each other."""
-        return self._job.training.mode == "sync" and self._job.gossip.topology in STEADY_TOPOLOGIES
 
     def _is_report_exact(self, report: Rounds) -> bool:
         """Whether an owner has said in how many rounds its update was used, and all should be."""
-        return self._is_steady and report.alone is not None
+        return has_steady_partners(self._job) and report.alone is not None
 
     def _rounds_of(self, peer: str, report: Rounds, last_round: int) -> int:
         """Return the number of rounds in which a member took part.
@@ -372,7 +372,8 @@ class RunOwners:
             return CAME_LATE
         earlier_reason = absence.reason if absence else CAME_LATE
         if peer in self.training:
-            return earlier_reason
+            explains_most = self._absent_rounds[peer] >= (last_round - owner.rounds) / 2
+            return f"for a while: {earlier_reason}" if absence and explains_most else CAME_LATE
         if absence or peer in self._final_models.posted() or table.is_live(peer):
             return self._current_reasons().get(peer, earlier_reason)
         states = {member.record.peer_id: member.state for member in table.members()}

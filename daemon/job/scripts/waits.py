@@ -20,9 +20,8 @@ from collections.abc import Callable, Collection
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
-from daemon.job.scripts.expected import STARTING
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
-from daemon.job.state.topics import REASON, SCRIPT
+from daemon.job.state.topics import REASON, SCRIPT, STARTING
 from learner.job import reasons
 from overlay.wire.records import State as MemberState
 

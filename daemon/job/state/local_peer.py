@@ -159,6 +159,7 @@ class LocalPeer:
         # By member: the number of the experiment in which a first round has waited in vain for that
         # member's training script.
         self.waited_in_vain: dict[str, int] = {}
+        self.never_linked: set[str] = set()  # whose link the last run's start has missed
         self.sites = Sites(overlay, store, self.remember)  # which member stands for which site
         self.sizes = SiteSizes()  # the sites' numbers of training records
         self.notice_authors = 0  # how many members have notices in this job

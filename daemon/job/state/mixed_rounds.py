@@ -42,9 +42,9 @@ def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int)
             ranges[index : index + 2] = [(ranges[index][0], ranges[index + 1][1])]
 
 
-def rounds_split_off(reports: Mapping[str, MixedRounds], *, me: str) -> Counter[str]:
+def rounds_split_off(reports: Mapping[str, MixedRounds]) -> Counter[str]:
     """Count for each member the rounds in which it had partners, but no path to the largest group.
-    Of equal groups, that of `me` counts as the largest."""
+    If two groups are the largest, all members were split off."""
     edges = [
         (member, partner, range(first, last + 1))
         for member, mixed in reports.items()
@@ -57,8 +57,9 @@ def rounds_split_off(reports: Mapping[str, MixedRounds], *, me: str) -> Counter[
         pairs = [(member, partner) for member, partner, rounds in edges if start in rounds]
         pairs += [(partner, UNKNOWN) for _, partner in pairs if partner not in reports]
         groups = [group - {UNKNOWN} for group in _components(pairs)]
-        groups.sort(key=lambda group: (len(group), me in group, min(group, default="")))
-        for group in groups[:-1]:
+        groups.sort(key=len, reverse=True)
+        is_tie = len(groups) > 1 and len(groups[0]) == len(groups[1])
+        for group in groups if is_tie else groups[1:]:
             counts.update(dict.fromkeys(group, stop - start))
     return counts
 

@@ -114,6 +114,7 @@ MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
 DEFAULTS = _declare("defaults", TEXT, is_stored=True)
 # That a member's training script is starting, or has trained the run before.
 SCRIPT = _declare("script", TEXT)
+STARTING = "starting"  # its text while a script of `gossipd run` has not found its run yet
 # The settings of the leader's optimizer, or those in which a member's differs from it.
 OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_metrics=True)
 # The network's signing key, encrypted for the members that keep a copy (the deputies), and a

@@ -110,7 +110,8 @@ class CatchUp:
             return ()
         if trio.current_time() < self._retry_at:
             return ()
-        return self._bootstrapper.leaders(self._local.train_state(), lead=self._exchange.lead)
+        leaders = self._bootstrapper.leaders(self._local.train_state(), lead=self._exchange.lead)
+        return () if len(leaders) == 1 and self._exchange.planner.doubts(leaders[0]) else leaders
 
     def goes_back(self, leaders: tuple[str, ...]) -> bool:
         """Whether the `leaders` are at an earlier round than this peer, so that its run has to

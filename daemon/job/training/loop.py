@@ -151,7 +151,9 @@ class Loop:
         self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
         self._owners = owners  # records which members have trained the run with their scripts
-        self._last_complete = LastComplete(local, learner, job=job, folder=start.folder)
+        self._last_complete = LastComplete(
+            local, learner, job=job, folder=start.folder, have_trained=owners.trained()
+        )
         # Watches the rounds' metrics, and raises the warnings.
         self._monitors = Monitors(
             local,

@@ -25,7 +25,7 @@ def entries_in(history, exchanges):
 
 def test_a_member_that_keeps_differing_enters_ever_more_rarely_until_it_is_mended():
     history = History(0)
-    assert entries_in(history, 310) == [0, 3, 36, 165, 294]
+    assert entries_in(history, 310) == [0, 3, 20, 149, 278]
     assert not history.refused(is_last=True)
     history.on_restarted("c")
     assert entries_in(history, 5) == [0, 3]

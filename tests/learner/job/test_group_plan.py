@@ -76,7 +76,6 @@ def test_one_member_with_another_base_enters_and_a_tie_sends_whole_messages():
     ("member", "change"),
     [
         (A, {"partners": frozenset([B])}),
-        (A, {"refused": frozenset([C])}),
         (C, {"partners": frozenset([A])}),
     ],
 )

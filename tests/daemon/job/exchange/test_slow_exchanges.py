@@ -32,6 +32,7 @@ class Site:
             keeps_sum=False,
             fragment_values=VALUES,
             resumed_span=1,
+            round=0,
         )
         self.exchange = RoundExchange(Setup(self.local, self, nursery, RUN, job, ready, None))
 

@@ -139,4 +139,4 @@ def test_a_drop_after_a_split_a_join_or_a_sleep_names_that_cause(partners, jump)
     assert f"after partners came or went in round {19 + jump}" in text
     assert not last_warnings("loss", [*LOSSES, *[2.3] * 5])
     assert list(last_warnings("loss", [*LOSSES, *[1e4] * 5])) == [COLLAPSED]
-    assert list(last_warnings("accuracy_after", [*SCORES, *[0.88] * 9, *[0.4] * 5])) == [COLLAPSED]
+    assert list(last_warnings("accuracy_after", [*SCORES, *[0.88] * 15, *[0.4] * 5])) == [COLLAPSED]

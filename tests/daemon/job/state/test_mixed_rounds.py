@@ -9,14 +9,14 @@ from daemon.job.state.mixed_rounds import MAX_RANGES, add, rounds_split_off
     ("partners", "split_off"),
     [
         ({"a": "b", "b": "ac", "c": "bd", "d": "c"}, ""),
-        ({"a": "b", "b": "a", "c": "d", "d": "c"}, "cd"),
+        ({"a": "b", "b": "a", "c": "d", "d": "c"}, "abcd"),
         ({"a": "b", "b": "a", "c": "de", "d": "c", "e": "c"}, "ab"),
         ({"a": "b", "d": "c"}, ""),  # b and c post no report
     ],
 )
 def test_only_a_group_without_a_path_to_the_largest_is_split_off(partners, split_off):
     reports = {member: {other: [(3, 9)] for other in partners[member]} for member in partners}
-    assert rounds_split_off(reports, me="a") == dict.fromkeys(split_off, 7)
+    assert rounds_split_off(reports) == dict.fromkeys(split_off, 7)
 
 
 def test_a_long_gap_outlasts_many_short_ones_and_going_back_forgets_later_rounds():
