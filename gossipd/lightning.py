@@ -21,7 +21,14 @@ from gossipd.attaching import attach
 from gossipd.installing import install_command
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
-from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
+from gossipd.trainers import evaluation
+from gossipd.trainers.run import (
+    NOT_JOINT,
+    founding_steps,
+    tell_of_best,
+    tell_plan,
+    wait_for_joint_model,
+)
 from gossipd.trainers.schedules import Schedule, can_follow
 
 RAISED_LIMITS_KEY = "gossipd_by_clock"  # marks a checkpoint with raised limits
@@ -63,6 +70,8 @@ class GossipCallback(Callback):
         # Whether the joint model arrived in `on_train_batch_end`. That is before the Trainer saves
         # the epoch's checkpoint, so that checkpoint can hold the joint model.
         self._ends_in_batch = False
+        # By the path and score of each best checkpoint: whether it has a joint model.
+        self._is_joint_at: dict[tuple[str, float], bool] = {}
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
         """Reset the state, because a Trainer may fit several times."""
@@ -75,6 +84,7 @@ class GossipCallback(Callback):
         limits = self._original_limits or (trainer.max_epochs, trainer.max_steps)
         self._planned_step_count = _planned_steps(trainer, *limits)
         self._has_begun = True
+        self._is_joint_at = dict.fromkeys(_best_checkpoints(trainer), False)  # from before a resume
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         defaults = _attach_defaults(trainer, pl_module)  # the user's options override these
@@ -144,7 +154,10 @@ class GossipCallback(Callback):
             _stop(trainer)
 
     def on_save_checkpoint(self, trainer: Any, pl_module: Any, checkpoint: dict[str, Any]) -> None:
-        """Mark a checkpoint that may lie beyond the Trainer's own limits."""
+        """Mark a checkpoint that may lie beyond the Trainer's own limits, and remember whether a
+        new best one has a joint model."""
+        for best in _best_checkpoints(trainer):
+            self._is_joint_at.setdefault(best, self.peer is not None and self.peer.is_joint)
         if self._original_limits is not None:
             checkpoint[RAISED_LIMITS_KEY] = True
 
@@ -176,6 +189,8 @@ class GossipCallback(Callback):
         # Warn unless every ModelCheckpoint is sure to have saved the joint model. For that, the
         # model must have arrived before the last epoch's end, and each epoch must be saved.
         savers = trainer.checkpoint_callbacks if self.peer.finished else []
+        for path, score in _best_checkpoints(trainer) if savers else ():
+            tell_of_best(path, is_joint=self._is_joint_at.get((path, score), False))
         if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
             say(
                 "the module has the joint model, but ModelCheckpoint's files may be older ones of"
@@ -209,6 +224,7 @@ def _attach_defaults(trainer: Any, pl_module: Any) -> dict[str, Any]:
         "found_samples": len(data) if isinstance(data, Sized) else 1,
         "batch_size": batch * trainer.accumulate_grad_batches * trainer.world_size,
         "optimizer": trainer.optimizers,
+        "evaluate": evaluation.of_lightning(trainer),
         "tokenizer": next((tokenizer for tokenizer in tokenizers if tokenizer is not None), None),
     }
 
@@ -240,6 +256,15 @@ def _stop(trainer: Any) -> None:
     trainer.should_stop = True
     trainer.fit_loop.min_epochs = 0
     trainer.fit_loop.epoch_loop.min_steps = None
+
+
+def _best_checkpoints(trainer: Any) -> list[tuple[str, float]]:
+    """Return the path and score of each ModelCheckpoint's best file, which it may be saving now."""
+    return [
+        (saver.best_model_path, float(saver.best_model_score))
+        for saver in trainer.checkpoint_callbacks
+        if getattr(saver, "best_model_score", None) is not None
+    ]
 
 
 def _saves_last_epoch(saver: Any) -> bool:

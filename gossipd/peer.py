@@ -21,6 +21,7 @@ number of steps.
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any
@@ -58,6 +59,7 @@ REPLACED = (
     "a later call of gossipd.attach in this process has replaced this peer. To train several"
     " models, attach them together: gossipd.attach([a, b])"
 )
+CANNOT_TELL_JOINT = "peer.is_joint is false until the run ends, because the daemon is too old"
 GRAPH_REMEDY = "Call attach without the optimizer, and peer.step() after each replay of the graph"
 CAPTURED = (
     "this step is recorded in a CUDA graph, whose replays gossipd cannot see, so nothing would be"
@@ -165,6 +167,7 @@ class Peer:
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
+        self._is_final_model_joint = False
         # These two are used only after the peer has left its job: the last value of `steps_done`,
         # and whether a hook reports the optimizer's further steps. Without that hook, each call of
         # `step` is taken as such a step.
@@ -294,8 +297,21 @@ class Peer:
         """
         self._refuse_if_replaced()
         self._late_reports = None
+        self._is_final_model_joint = False
         if self.finished:
             self._end_warnings.on_step_after_end()
+
+    @property
+    def is_joint(self) -> bool:
+        """Whether the model has the averaged weights now, without later steps of this script. Ask
+        it in `evaluate` or after `step`, before you keep a best model. Always true without a
+        network."""
+        if self._training is None:
+            return self._is_final_model_joint
+        is_joint = self._is_alone or self._turns.is_joint
+        if is_joint is None:
+            warnings.warn(CANNOT_TELL_JOINT, stacklevel=2)
+        return bool(is_joint)
 
     @property
     def is_in_job(self) -> bool:
@@ -321,6 +337,7 @@ class Peer:
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
+        self._is_final_model_joint = self.finished and training.turns.is_joint is not False
         self._training = None
         forget(self)
         if training.optimizers is not None:

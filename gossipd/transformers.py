@@ -29,7 +29,14 @@ from gossipd.script.plan import goes_by_clock
 from gossipd.script.process_peers import is_alone
 from gossipd.script.ranks import current_ranks
 from gossipd.script.terminal import say
-from gossipd.trainers.run import ENDLESS_STEPS, founding_steps, tell_plan, wait_for_joint_model
+from gossipd.trainers import evaluation
+from gossipd.trainers.run import (
+    ENDLESS_STEPS,
+    founding_steps,
+    tell_of_best,
+    tell_plan,
+    wait_for_joint_model,
+)
 from gossipd.trainers.schedules import Schedule, can_follow
 
 # Eleven days at ten steps a second. The value is not larger, because a subclass of Trainer may make
@@ -56,6 +63,7 @@ class GossipCallback(TrainerCallback):
         # Whether the weights are exchanged at the Trainer's next log.
         self._exchanges_at_next_log = False
         self._is_in_network = False  # false if the script trains alone
+        self._joint_steps: set[int] = set()  # the steps whose checkpoints have a joint model
         self._schedule: _RunSchedule | None = None
         # Whether `load_best_model_at_end` is switched off temporarily.
         self._holds_best_back = False
@@ -100,6 +108,7 @@ class GossipCallback(TrainerCallback):
         self._turn_loss_sum = 0.0
         self._exchanges_at_next_log = False
         self._schedule = None
+        self._joint_steps = set()
         # The job may be finished already; then the Trainer stops at once.
         self._is_in_network = peer.is_in_job or peer.finished
         control.should_training_stop = peer.finished
@@ -127,6 +136,7 @@ class GossipCallback(TrainerCallback):
             * args.world_size,
             "optimizer": context.get("optimizer"),
             "tokenizer": _tokenizer(context),
+            "evaluate": evaluation.of_transformers(state),
         }
         # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
         # this peer begins the run.
@@ -177,7 +187,7 @@ class GossipCallback(TrainerCallback):
         if self.peer is None:
             return
         if "train_runtime" in figures:  # the Trainer's last log before it loads its best model
-            self._hold_best_back(args, state)
+            self._hold_best_back(args)
             return
         self.peer.report(**figures)
         # The Trainer may log several times in a turn. Weight each logged mean by its steps, to get
@@ -192,9 +202,17 @@ class GossipCallback(TrainerCallback):
             self._turn_began_at = state.global_step
             self._step(args, control, mean)
 
+    def on_save(self, args: Any, state: Any, control: Any, **context: Any) -> None:
+        """Remember whether this checkpoint has a joint model."""
+        if self.peer is not None and self.peer.is_joint:
+            self._joint_steps.add(state.global_step)
+
     def on_train_end(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Wait for the joint model. Another callback, such as EarlyStoppingCallback, may end the
         Trainer before the run."""
+        if self._is_in_network and (best := state.best_model_checkpoint):
+            is_joint = any(best.endswith(f"-{step}") for step in self._joint_steps)
+            tell_of_best(best, is_joint=is_joint)
         if self._holds_best_back:
             args.load_best_model_at_end = True
             self._holds_best_back = False
@@ -217,18 +235,14 @@ class GossipCallback(TrainerCallback):
             control.should_evaluate |= args.eval_strategy == "steps"
             control.should_save |= args.save_strategy == "steps"
 
-    def _hold_best_back(self, args: Any, state: Any) -> None:
+    def _hold_best_back(self, args: Any) -> None:
         """Keep the Trainer from loading its best checkpoint at the end. The best checkpoint differs
         between peers, and most checkpoints were saved between two exchanges.
         """
         if self._is_in_network and args.load_best_model_at_end:
             args.load_best_model_at_end = False
             self._holds_best_back = True
-            best = state.best_model_checkpoint
-            say(
-                "load_best_model_at_end is not applied: all owners end with the joint model"
-                + (f". The best checkpoint on your own data is {best}" if best else "")
-            )
+            say("load_best_model_at_end is not applied: all owners end with the joint model")
 
 
 class _RunSchedule:

@@ -56,7 +56,7 @@ Messages from the learner:
 The messages turn, undo, evaluate and finish have a field `model`, the version of the model in
 shared memory. If the script does not have that version yet, it loads the values in `changed`, a
 list of ranges [start, stop]. If `replace` is true, the script loads the whole model, and its own
-steps since `done` are dropped.
+steps since `done` are dropped. `joint` says whether that model is an averaged one.
 
 Scripts may have an older copy of this package, and daemons may be older than a script's copy. So a
 field that is new is optional at the other end.

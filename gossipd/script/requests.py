@@ -148,6 +148,7 @@ class Model:
 
     version: int
     changed: Ranges | None
+    is_joint: bool | None = None  # None from a daemon before 0.7.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,7 +164,11 @@ def read_request(message: Message) -> Received:
     """Convert a message, and ignore the keys that this release does not know."""
     model = None
     if "model" in message:
-        model = Model(message["model"], None if message["replace"] else message["changed"])
+        model = Model(
+            message["model"],
+            None if message["replace"] else message["changed"],
+            message.get("joint"),
+        )
     if (request_type := _TYPES.get(message["kind"])) is None:
         return Received(None, model)
     names = [field.name for field in fields(request_type) if field.name in message]

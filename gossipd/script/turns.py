@@ -51,6 +51,7 @@ from gossipd.script.ranks import Ranks
 from gossipd.script.requests import (
     Evaluate,
     Finish,
+    Received,
     Refuse,
     Say,
     Snapshot,
@@ -125,6 +126,9 @@ class Turns:
         self._on_left = on_left
         # Whether a plan makes the current turn differ from a plain round.
         self._is_planned_turn = False
+        self._is_shared_joint: bool | None = False  # as the learner has said last
+        self._shows_shared_model = False  # during an evaluation that leaves out the lag
+        self._dropped_steps = 0  # those of this turn that a replaced model has undone
         self._last_steps_done = 0
         self._polled_at = time.monotonic()
 
@@ -232,6 +236,12 @@ class Turns:
         """Changes whenever the network or the guard changes the script's weights."""
         return self._state.model_version, self._handover.guard.changes
 
+    @property
+    def is_joint(self) -> bool | None:
+        """See `Peer.is_joint`; None if the daemon is too old to tell."""
+        has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
+        return False if has_own_steps else self._is_shared_joint
+
     def has_done_turn(self) -> bool:
         """Check whether the turn's steps are done. Steps that a GradScaler has skipped do not
         count.
@@ -297,6 +307,8 @@ class Turns:
         """
         if self._privately is not None:
             self._privately.check()
+        self._is_shared_joint = False
+        self._dropped_steps = 0
         has_steps = False
         if self._is_attached:
             done = self.local.end_turn(self._attachment)
@@ -352,6 +364,8 @@ class Turns:
     def _handle(self, event: Event) -> None:
         """Feed one event to the state machine, and perform the effects that it returns."""
         self._state, effects = handle(self._state, event, self.steps.taken)
+        if isinstance(event, Received) and event.model and self._state.held is None:
+            self._is_shared_joint = event.model.is_joint
         for effect in effects:
             self._perform(effect)
 
@@ -372,6 +386,7 @@ class Turns:
                 # that the whole model is replaced.
                 if changed is None:
                     self.local.forget_model()
+                    self._dropped_steps = self.steps.taken
                 self._handover.apply(self._attachment, changed, keeps_steps=keeps_steps)
             case Undo():
                 self._handover.undo()
@@ -388,6 +403,8 @@ class Turns:
             case Do.CHECK_LAYERS:
                 self._add_unfrozen_layers()
             case Do.DISCONNECT:
+                if self._state.phase is Phase.DETACHED:
+                    self._is_shared_joint = False
                 self._connection.drop()
                 self.local.drop_turn()
             case Do.ATTACH:
@@ -405,7 +422,11 @@ class Turns:
         if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
             return self._evaluations.answer_together()
         with self._handover.showing_shared_model(self._attachment):
-            return self._evaluations.answer_together()
+            self._shows_shared_model = True
+            try:
+                return self._evaluations.answer_together()
+            finally:
+                self._shows_shared_model = False
 
     def _begin_turn(self, turn: Turn) -> None:
         """Begin a turn. If the script is private and the job is not, leave the job and raise

@@ -96,6 +96,18 @@ def tell_plan(
         )
 
 
+def tell_of_best(checkpoint: str, *, is_joint: bool) -> None:
+    """Say what a trainer's best checkpoint holds."""
+    finding = f"The best checkpoint on your own data is {checkpoint}"
+    if is_joint:
+        say(f"{finding}. It has the joint model of that step")
+    else:
+        say(
+            f"{finding}. It is NOT known to be a joint model: one that is saved between two"
+            " exchanges favours your own data. Prefer the final model"
+        )
+
+
 def wait_for_joint_model(peer: Peer) -> None:
     """Train no further, wait for the end of the run, and take the joint model. If that fails or is
     interrupted, disconnect and tell the user that the script's model is not the joint one.

@@ -54,6 +54,7 @@ class AttachedScript:
         """Warnings for the script's owner. They are sent before the next turn."""
         self.changed_ranges: Ranges = ()
         """The ranges of the shared model that have changed since the last `send_with_model`."""
+        self.is_joint = False  # whether the shared model is an averaged one, for `Peer.is_joint`
         self._job = job
         self._model = model
         self._part = part
@@ -149,7 +150,7 @@ class AttachedScript:
         try:
             descriptors = [model.memory.descriptors["model"]]
             channel.send("welcome", segments=descriptors, **welcome.to_message())
-            channel.send("finish", model=0, replace=True, changed=[], reason=reason)
+            channel.send("finish", model=0, replace=True, changed=[], joint=True, reason=reason)
         except OSError as error:
             message = f"the script cannot get the model's memory ({error.strerror})"
             raise LearnerError("script", message) from None
@@ -173,6 +174,7 @@ class AttachedScript:
         """Note that these ranges of the shared model have new values,
         which the script must load."""
         self.changed_ranges += ranges
+        self.is_joint = False
         self._model_version += 1
 
     def drop_own_steps(self) -> None:
@@ -192,7 +194,12 @@ class AttachedScript:
         """
         changed = [(part.start, part.stop) for part in self.changed_ranges]
         self.server.send(
-            kind, model=self._model_version, replace=self._replaces_model, changed=changed, **fields
+            kind,
+            model=self._model_version,
+            replace=self._replaces_model,
+            changed=changed,
+            joint=self.is_joint,
+            **fields,
         )
         self._replaces_model = False
         self.changed_ranges = ()

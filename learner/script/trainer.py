@@ -217,6 +217,8 @@ class ScriptTrainer:
             # With a delay, the script has taken further steps since its last turn. It must end with
             # the shared model instead.
             self._script.reload_model()
+            if self.model.is_joint:  # secure aggregation has undone an unfinished round
+                self.mark_joint()
         self._script.tell(kind, reason)
 
     def close(self) -> None:
@@ -504,6 +506,7 @@ class ScriptTrainer:
         # parameters. `carry` and `counts` let the script scale its momentum to match (see
         # `Scaling`).
         start = None if scaling.stretch == 1 else parameters.clone()
+        self.mark_joint(False)
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
@@ -591,6 +594,15 @@ class ScriptTrainer:
         self.model.has_weights = True
         self._unmixed = None
 
+    @property
+    def is_joint(self) -> bool:
+        """Whether `x` is marked as an averaged model. Any change of `x` removes the mark."""
+        return self._script.is_joint
+
+    def mark_joint(self, is_joint: bool = True) -> None:
+        """Set that mark."""
+        self._script.is_joint = is_joint
+
     def reset_optimizer(self) -> None:
         """The model was replaced from outside. The optimizer is the script's and keeps its state,
         but the script drops the overlap: the steps that it has taken since its last turn.
@@ -654,6 +666,7 @@ class ScriptTrainer:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.put(state["x"])
         self._unmixed = UnmixedTurn.from_state(state)
+        self.mark_joint(self._unmixed is None)
         self._script.drop_own_steps()
         if SAMPLES_KEY in state:
             self._script.samples = int(state[SAMPLES_KEY])

@@ -382,6 +382,8 @@ class Session:
         """Average the received messages with this peer's message, and update the model."""
         self._pauses.begin_work()
         completed = self._exchange.apply(command, payload)
+        is_all_rejected = bool(command.others) and len(completed.rejected) == len(command.others)
+        self._mark_joint(not (command.is_alone or is_all_rejected))
         # A following Judge command evaluates the neighbour that `command.judged` names.
         self._influence.keep(command.judged, completed.judged)
         if self._script is not None and isinstance(self._algorithm, Scaffold):
@@ -417,7 +419,9 @@ class Session:
 
     def meet(self, command: messages.Meet, payload: Received) -> Answer:
         """Apply an exchange with one neighbour that took several rounds."""
-        return messages.Met(rejected=not self._exchange.apply_late(command, payload)), NO_PAYLOAD
+        if is_applied := self._exchange.apply_late(command, payload):
+            self._mark_joint(True)
+        return messages.Met(rejected=not is_applied), NO_PAYLOAD
 
     def finish(self, command: messages.Finish, payload: Received) -> Answer:
         """Call the algorithm's `finish` hook, if it has one and a round was mixed since the last
@@ -440,11 +444,19 @@ class Session:
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
         """Complete a step of the merge: average the model with the models in `payload`."""
-        return self._merging.merge(command, payload), NO_PAYLOAD
+        merged = self._merging.merge(command, payload)
+        self._mark_joint(True)
+        return merged, NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
         """Start from the average of other peers' models, as a peer does that joins or is behind."""
-        return self._joining.bootstrap(command, payload), NO_PAYLOAD
+        bootstrapped = self._joining.bootstrap(command, payload)
+        self._mark_joint(True)
+        return bootstrapped, NO_PAYLOAD
+
+    def _mark_joint(self, is_joint: bool) -> None:
+        if self._script is not None:
+            self._script.mark_joint(is_joint)
 
     def snapshot(self, command: messages.Snapshot, payload: Received) -> Answer:
         """Return the current model, for example for a peer that joins."""
@@ -491,7 +503,10 @@ class Session:
 
     def judge(self, command: messages.Judge, payload: Received) -> Answer:
         """Test whether the neighbour named by the last Mix helps or harms this peer's model."""
-        return self._influence.judge(), NO_PAYLOAD
+        was_joint = self._script is not None and self._script.is_joint
+        judged = self._influence.judge()
+        self._mark_joint(was_joint)
+        return judged, NO_PAYLOAD
 
     def plan_privacy(self, command: messages.PlanPrivacy, payload: Received) -> Answer:
         """Choose the noise multiplier for differential privacy."""

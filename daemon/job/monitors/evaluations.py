@@ -18,6 +18,8 @@ PASSES = 2 / 3
 # The assumed number of training samples per held-out sample, as with the default data.holdout. It
 # is used only to estimate the size of a batch.
 TRAINED_PER_HELD_OUT = 4
+WITH_COMPARISONS = 4  # the calls of a script's `evaluate`: before and after mixing, two to judge
+MAX_PLAIN = 10  # evaluations in a row without them, so that a harmful partner is still found
 
 
 class Evaluations:
@@ -32,6 +34,8 @@ class Evaluations:
         # When the last evaluation ended, and how long the evaluations of one round take.
         self._last_s = now
         self._cost_s = 0.0
+        self._comparisons_s = 0.0
+        self._plain_count = 0  # the evaluations since the last one with comparisons
 
     def worked(self, steps: int, seconds: float) -> None:
         """Record that local training took `seconds` for `steps` batches. Before the first
@@ -52,9 +56,20 @@ class Evaluations:
         if self._settings.evaluate_every:
             return number % self._settings.evaluate_every == 0
         # With a SHARE of 5 %, an evaluation of 1 s is due 20 s after the last one.
-        return now - self._last_s >= self._cost_s / SHARE
+        return now - self._last_s >= (self._cost_s + self._comparisons_s) / SHARE
 
-    def took(self, seconds: float, now: float) -> None:
-        """Record that a round's evaluations took `seconds`, and ended at `now`."""
+    def affords_comparisons(self, number: int, turn_s: float) -> bool:
+        """Whether a script's due evaluation also gets the unmixed model, and judges a partner. The
+        joint model's curve comes first. `turn_s` is the time since the last exchange."""
+        if self._settings.evaluate_every or number >= self._settings.rounds:
+            return True
+        has_time = 0 < WITH_COMPARISONS * self._cost_s <= SHARE * turn_s
+        return has_time or self._plain_count >= MAX_PLAIN
+
+    def took(self, seconds: float, now: float, *, comparisons_s: float | None = None) -> None:
+        """Record that a round's evaluations took `seconds`, and ended at `now`. A script's
+        comparisons are apart from that, and put off only the next evaluation."""
         self._cost_s = seconds
+        self._comparisons_s = comparisons_s or 0.0
         self._last_s = now
+        self._plain_count = self._plain_count + 1 if comparisons_s is None else 0

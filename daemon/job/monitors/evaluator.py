@@ -23,7 +23,7 @@ import trio
 from daemon.job.monitors.evaluations import SHARE, Evaluations
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
-from learner.job.settings import Training
+from learner.job.settings import Job
 from learner.protocol.messages import (
     HARMS,
     Configured,
@@ -42,16 +42,20 @@ class Evaluator:
     """The evaluations of one run."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, settings: Training, configured: Configured
+        self, local: LocalPeer, learner: Learner, job: Job, configured: Configured
     ) -> None:
         self._local = local
         self._learner = learner
         # Schedules the evaluations, from the time that training and evaluating take.
-        self._evaluations = Evaluations(settings, configured.test_samples, trio.current_time())
+        self._evaluations = Evaluations(job.training, configured.test_samples, trio.current_time())
+        self._trains_script = job.trains_script
         self._is_due = False
+        self._compares = False  # whether the unmixed model is evaluated too
         self._is_judging = False  # whether a neighbour is judged in this round
         # This round's evaluations, before and after the mixing.
-        self._results: list[Evaluated] = []
+        self._before: Evaluated | None = None
+        self._after: Evaluated | None = None
+        self._began_at = trio.current_time()  # of the last exchange
         self._turn = 0  # selects the neighbour that is judged next
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
@@ -64,7 +68,13 @@ class Evaluator:
         now = trio.current_time()
         is_due = any(self._evaluations.is_due(number - before, now) for before in range(span))
         self._is_due = done.can_evaluate and is_due
-        self._results = []
+        turn_s = now - self._began_at
+        self._began_at = now
+        is_affordable = not self._trains_script or self._evaluations.affords_comparisons(
+            number, turn_s
+        )
+        self._compares = self._is_due and is_affordable
+        self._before = self._after = None
 
     @property
     def is_due(self) -> bool:
@@ -75,13 +85,13 @@ class Evaluator:
         """Evaluate the unmixed model, if that is due. This runs while the neighbours' models are
         transferred.
         """
-        if self._is_due:
-            self._results.append((await self._learner.call(Evaluate(is_brief=True), Evaluated))[0])
+        if self._compares:
+            self._before, _ = await self._learner.call(Evaluate(is_brief=True), Evaluated)
 
     def whom_to_judge(self, senders: Collection[str]) -> str:
         """Return the sender whose model is judged in this round; '' for none."""
         self._is_judging = (
-            self._is_due and bool(senders) and trio.current_time() >= self._next_judging_at
+            self._compares and bool(senders) and trio.current_time() >= self._next_judging_at
         )
         if not self._is_judging:
             return ""
@@ -94,16 +104,20 @@ class Evaluator:
         """
         if not self._is_due:
             return
-        self._results.append(await self.evaluate())
-        took_s = sum(result.seconds for result in self._results)
+        self._after = await self.evaluate()
+        comparisons_s = self._before.seconds if self._before else 0.0
         if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
-            took_s += judged.seconds
+            comparisons_s += judged.seconds
             # Pause so long that judging takes at most the fraction SHARE of the time.
             self._next_judging_at = trio.current_time() + judged.seconds / SHARE
             if judged.peer:
                 self._local.influence[judged.peer] = judged
-        self._evaluations.took(took_s, trio.current_time())
+        now = trio.current_time()
+        if self._trains_script and self._compares:
+            self._evaluations.took(self._after.seconds, now, comparisons_s=comparisons_s)
+        else:
+            self._evaluations.took(self._after.seconds + comparisons_s, now)
 
     async def evaluate(self) -> Evaluated:
         """Evaluate the current model."""
@@ -111,10 +125,8 @@ class Evaluator:
 
     @property
     def results(self) -> tuple[Evaluated | None, Evaluated | None]:
-        """This round's evaluations before and after the mixing; both are None if no evaluation was
-        due.
-        """
-        return (self._results[0], self._results[1]) if self._results else (None, None)
+        """This round's evaluations before and after the mixing; None for one that was not due."""
+        return self._before, self._after
 
 
 def harmful(influence: dict[str, Judged]) -> Sequence[str]:

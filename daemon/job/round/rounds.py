@@ -95,7 +95,7 @@ class Rounds:
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
         self._meters = meters
-        self._evaluator = Evaluator(local, setup.learner, job.training, configured)
+        self._evaluator = Evaluator(local, setup.learner, job, configured)
         self._sizes = KnownSizes(local, job)  # the sites' numbers of training records
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
@@ -289,6 +289,7 @@ class Rounds:
             unweighted=gathered.unweighted,
             copies=gathered.copies,
             counts=counts,
+            is_alone=not gathered.models and self._local.trainers.count_others() > 0,
             scaling=gathered.scaling,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )

@@ -50,3 +50,18 @@ def test_evaluate_every_is_kept_whatever_the_cost(every):
     training = Training(rounds=10, evaluate_every=every)
     due, _ = due_rounds(training, held_out=10**6, round_s=0.1, evaluation_s=100.0)
     assert due == sorted({*range(every, 11, every), 10})
+
+
+@pytest.mark.parametrize(
+    ("cost_s", "min_points", "min_compared"), [(0.01, 1000, 999), (2.0, 19, 2)]
+)
+def test_a_scripts_joint_model_gets_the_time_first(cost_s, min_points, min_compared):
+    policy = Evaluations(Training(rounds=1000), 0, 0.0)
+    compared = []
+    for number in range(1, 1001):  # a round takes a second
+        if policy.is_due(number, number):
+            compared.append(policy.affords_comparisons(number, 1.0))
+            policy.took(cost_s, number, comparisons_s=3 * cost_s if compared[-1] else None)
+    assert len(compared) >= min_points
+    assert sum(compared) >= min_compared
+    assert cost_s * (len(compared) + 3 * sum(compared)) <= SHARE * 1000 + 8 * cost_s
