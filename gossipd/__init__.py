@@ -15,6 +15,7 @@ other packages, because scripts often have their own modules called `cli` or `le
 from __future__ import annotations
 
 import importlib
+import os
 from typing import TYPE_CHECKING, Any
 
 from gossipd.system import folders as _folders  # noqa: F401  # it notes the working directory now
@@ -74,6 +75,9 @@ _MODULES = {
     "start": "starting",
     "total": "totals",
 }
+
+if "GOSSIPD_WRITES" in os.environ:  # only in the scripts of a trial
+    importlib.import_module("gossipd.trial.writes").watch()
 
 
 def __getattr__(name: str) -> Any:

@@ -76,7 +76,9 @@ def split(
 
     Raises ValueError if these labels cannot be split in that way.
     """
-    from gossipd.splits import RULES, CannotSplit  # it loads PyTorch
+    import torch
+
+    from gossipd.splits import RULES, CannotSplit
 
     if kind not in RULES:
         raise ValueError(f"gossipd.split: {kind!r} is no kind of split; known: {', '.join(RULES)}")
@@ -89,7 +91,8 @@ def split(
     if seed is None:
         seed = int(os.environ.get(SEED, DEFAULT_SEED))
     try:
-        parts = RULES[kind](classes, _Settings(count, alpha, gamma, shards), seed)
+        with torch.device("cpu"):  # the script may have another default device
+            parts = RULES[kind](classes, _Settings(count, alpha, gamma, shards), seed)
     except CannotSplit as error:
         advice = str(error).replace("partition.parts", "the owners").replace("partition.", "")
         raise ValueError(f"gossipd.split: {advice}") from None
@@ -102,7 +105,7 @@ def _class_numbers(labels: Any, kind: str) -> Tensor:
     import torch
 
     if kind in WITHOUT_CLASSES:
-        return torch.zeros(len(labels), dtype=torch.int64)
+        return torch.zeros(len(labels), dtype=torch.int64, device="cpu")
     values = numpy.asarray(labels.tolist() if hasattr(labels, "tolist") else list(labels))
     if values.ndim == 2 and values.shape[1] == 1:
         values = values[:, 0]

@@ -26,7 +26,9 @@ from cli.local.run import check_outputs
 from cli.local.scripts import Script
 from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
+from gossipd.printable import printable
 from gossipd.system import processes
+from gossipd.trial.folders import ComparisonFiles
 from learner.job.defaults import as_submitted
 from learner.job.settings import Job
 from learner.protocol.comparison import PROGRAM, WAYS, Progress, Request, Result
@@ -95,6 +97,8 @@ def run_comparison(
     results: list[Result] = []
     code = 0
     failure = ""
+    files = ComparisonFiles()
+    request = replace(request, folder=str(files.root or ""))
     try:
         # Check before the training that the picture can be written.
         check_outputs(png, None)
@@ -115,8 +119,10 @@ def run_comparison(
         failure = "interrupted; every process was stopped"
 
     # Print the results so far, even after a failure. The first failure decides the exit code.
+    notes = files.end()
     if results:
         summary = comparison_report.summarize(request, results)
+        summary["notes"] += notes
         print(json.dumps(summary) if as_json else comparison_report.report(summary), flush=True)
         try:
             if png:
@@ -124,6 +130,9 @@ def run_comparison(
         except ControlError as error:
             code = code or error.exit_code
             failure = failure or str(error)
+    else:
+        for note in notes:
+            print(f"note: {printable(note)}", file=sys.stderr)
     if failure:
         print(f"gossipd local: {failure}", file=sys.stderr)
     return code

@@ -12,14 +12,18 @@ import contextlib
 import json
 import os
 import subprocess
+import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from cli.launcher.guard import Guard
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
+from gossipd.printable import printable
 from gossipd.script.config_values import FRESH, SET
 from gossipd.system import processes
+from gossipd.trial.folders import shared_files_note
+from gossipd.trial.writes import WRITES, WRITES_LOG
 
 SHOWN_LINES = 60  # how much of a crashed script's log is shown; enough for a PyTorch traceback
 SHOWN_BYTES = 1 << 16
@@ -79,10 +83,12 @@ def running_scripts(
     inherited = {name: value for name, value in os.environ.items() if name not in (SET, FRESH)}
     scripts = []
     with contextlib.ExitStack() as stack:
+        stack.callback(_name_shared_files, daemons)
         for index, daemon in enumerate(daemons):
             variables = {
                 "GOSSIPD_DATA_DIR": str(daemon.data_dir.absolute()),
                 "GOSSIPD_SOCKET": str(daemon.target.socket_path.absolute()),
+                WRITES: str(daemon.data_dir.absolute() / WRITES_LOG),
                 "OMP_NUM_THREADS": "1",
                 "PYTHONUNBUFFERED": "1",  # else a log would have the traceback before the prints
             }
@@ -113,6 +119,11 @@ def running_scripts(
                 raise PeerFailed(f"cannot start {script.command[0]}: {reason}") from None
             scripts.append(RunningScript(daemon.name, process, log))
         yield scripts
+
+
+def _name_shared_files(daemons: Sequence[LocalPeer]) -> None:
+    if note := shared_files_note(daemon.data_dir / WRITES_LOG for daemon in daemons):
+        print(f"gossipd local: {printable(note)}", file=sys.stderr)
 
 
 def _end(process: subprocess.Popen[bytes], tree: processes.ProcessTree) -> None:

@@ -12,7 +12,7 @@ that memory. It reads requests from standard input, and answers each with a line
     {"poll": ID}      →  its exit code, or null while it runs
 
 Rules kept here:
-- if an import fails, or initializes the GPU, which no fork could use afterwards, each owner starts
+- if an import fails, or touches the GPU, which no fork could use afterwards, each owner starts
   a new Python interpreter;
 - the server ends when its standard input closes, and an owner ends with its parent process;
 - this module is in the package `gossipd`, because the script may have modules of its own that are
@@ -35,12 +35,13 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from types import ModuleType
 
+from gossipd.script.after_import import after_import
 from gossipd.script.process_peers import attached_peers, end_all
 from gossipd.system import processes
+from gossipd.trial import writes
 
 MODULE = "gossipd.script.owner_process"
-# Every optimizer imports torch._dynamo.
-ALWAYS_IMPORTED = ("torch", "torch._dynamo", "gossipd.attaching")
+GPU_DEVICES = ("/dev/nvidia", "/dev/kfd", "/dev/dri/", "/dev/dxg", "/dev/accel")
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,12 +107,10 @@ def _end_with(parent: int) -> None:
 
 
 def _seed_generators(seed: int) -> None:
-    import numpy
-    import torch
-
+    """Seed without an import, because the script may set variables that a library reads then."""
     random.seed(seed)
-    numpy.random.seed(seed % 2**32)
-    torch.manual_seed(seed)
+    after_import("numpy.random", lambda module: module.seed(seed % 2**32))
+    after_import("torch", lambda torch: torch.manual_seed(seed))
 
 
 def serve(modules: Sequence[str]) -> None:
@@ -141,20 +140,36 @@ def _become_owner(start: Start, *, needs_new_python: bool) -> None:
         os.dup2(log.fileno(), sys.stdout.fileno())
         os.dup2(log.fileno(), sys.stderr.fileno())
     os.chdir(start.directory)
-    if needs_new_python:
+    if needs_new_python or _is_bad_fork():
         processes.replace_process(start.command(), start.environment)  # does not return
     os.environ.update(start.environment)
+    writes.watch()
     run(start)
 
 
 def _import_packages(modules: Sequence[str]) -> bool:
     """Import what all owners need. Returns whether forks can use it."""
     try:
-        for name in (*ALWAYS_IMPORTED, *modules):
+        for name in modules:
             importlib.import_module(name)
     except Exception:  # each owner's own import shows the error, if it has one
         return False
-    return not sys.modules["torch"].cuda.is_initialized()
+    return not _has_touched_gpu()
+
+
+def _has_touched_gpu() -> bool:
+    """Whether PyTorch or any other library has opened a GPU's driver in this process."""
+    torch = sys.modules.get("torch")
+    if torch is not None and torch.cuda.is_initialized():
+        return True
+    open_files = map(os.path.realpath, Path("/proc/self/fd").glob("*"))
+    return any(file.startswith(GPU_DEVICES) for file in open_files)
+
+
+def _is_bad_fork() -> bool:
+    """Whether PyTorch refuses its GPU in this fork, as after a mere count of the devices."""
+    backends = (sys.modules.get(name) for name in ("torch.cuda", "torch.xpu"))
+    return any(backend._is_in_bad_fork() for backend in backends if backend)  # noqa: SLF001
 
 
 if __name__ == "__main__":

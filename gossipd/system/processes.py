@@ -281,6 +281,17 @@ def with_variable(name: str, value: str) -> list[int]:
     return pids
 
 
+def commands_in_group(group: int) -> dict[int, str]:
+    """Return the command line of each process in a process group, by id. Empty except on Linux."""
+    commands: dict[int, str] = {}
+    if sys.platform == "linux":
+        for pid in map(int, filter(str.isdecimal, os.listdir("/proc"))):
+            with contextlib.suppress(OSError):  # it has ended
+                if os.getpgid(pid) == group:
+                    commands[pid] = os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes())
+    return commands
+
+
 def pause(process: subprocess.Popen[Any]) -> None:
     """Freeze a child until `resume`, unless it has ended. Do not pause it twice."""
     if sys.platform == "win32":

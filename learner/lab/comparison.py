@@ -25,12 +25,14 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, replace
+from pathlib import Path
 from typing import Any
 
 from torch import Tensor
 
 from gossipd.cores import usable_cores
 from gossipd.system import signals
+from gossipd.trial.folders import Mirrors
 from learner.errors import LearnerError
 from learner.job.planning import ENOUGH_BITS, Owner, Plan, Workload, plan_exchange
 from learner.job.plans import can_overlap, has_joint_model, may_have_plan, with_chosen_graph
@@ -56,10 +58,15 @@ class _Comparison:
     """The runs of one seed."""
 
     def __init__(
-        self, request: Request, job: Job, on_progress: Callable[[str, float | None], None]
+        self,
+        request: Request,
+        job: Job,
+        mirrors: Mirrors | None,
+        on_progress: Callable[[str, float | None], None],
     ) -> None:
         self._request = request
         self._job = job
+        self._mirrors = mirrors
         self._script = Script(request.file, request.arguments, request.config)
         self._on_progress = on_progress
         # The initial weights of the first way, from which all later ways start. None before that.
@@ -124,6 +131,8 @@ class _Comparison:
         # owner at a time, because owners that share the cores or a GPU would seem too slow.
         is_timed = self._request.uplink_mbit and self._first_weights is None
         self._on_progress(way, None)
+        if self._mirrors is not None:
+            self._mirrors.begin_run("probe" if is_probe else way)
         return run_script(
             self._script,
             job,
@@ -131,6 +140,7 @@ class _Comparison:
             at_once=1 if is_timed else usable_cores(),
             evaluations=CURVE_POINTS if self._request.wants_curves and not is_probe else 1,
             first_weights=self._first_weights,
+            mirrors=self._mirrors,
             on_begin=on_begin,
             on_round=on_round,
         )
@@ -216,12 +226,13 @@ def _as_fixed(plan: Plan) -> PlanSettings:
 def compare(request: Request, on_progress: Callable[[Progress], None]) -> Iterator[Result]:
     """Yield the result of each way with each seed. Raises LearnerError, SchemaError."""
     job = job_from_table(request.job, source="the job")
+    mirrors = Mirrors(Path(request.folder), Path(), Path(request.file)) if request.folder else None
     for seed in request.seeds:
 
         def on_fraction(way: str, fraction: float | None, seed: int = seed) -> None:
             on_progress(Progress(way, seed, fraction))
 
-        comparison = _Comparison(request, replace(job, seed=seed), on_fraction)
+        comparison = _Comparison(request, replace(job, seed=seed), mirrors, on_fraction)
         for way in WAYS:
             yield comparison.result_of(way)
 

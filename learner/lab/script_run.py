@@ -27,6 +27,7 @@ from dataclasses import dataclass, field, replace
 import torch
 from torch import Tensor
 
+from gossipd.trial.folders import Mirrors
 from learner.errors import LearnerError
 from learner.job.byzantine.attacks import why_cannot_act
 from learner.job.defaults import PLAIN, ScriptTraits, choose, open_keys
@@ -88,6 +89,7 @@ def run_script(
     snapshots: int = 0,
     evaluations: int = 0,
     first_weights: Tensor | None = None,
+    mirrors: Mirrors | None = None,
     on_begin: Callable[[Job], None] = lambda job: None,
     on_round: Callable[[int], None] = lambda round: None,
 ) -> ScriptOutcome:
@@ -96,6 +98,7 @@ def run_script(
     - `at_once`: how many owners compute at the same time. It changes no result;
     - `evaluations`: about how often the owners evaluate in the run; 0 leaves that to the job;
     - `first_weights`: the initial model; None for that of the first owner's script;
+    - `mirrors`: gives each owner a folder of its own (`gossipd.trial`);
     - `on_begin`: is called with the completed job, before the first round.
 
     Raises LearnerError for a job or a script that cannot run.
@@ -115,7 +118,9 @@ def run_script(
     pools = kind == "centralized"
     with (
         torch_threads(threads),
-        open_owners(script, job, decide, pools=pools, threads=threads, at_once=at_once) as owners,
+        open_owners(
+            script, job, decide, pools=pools, threads=threads, at_once=at_once, mirrors=mirrors
+        ) as owners,
     ):
         if first_weights is not None:
             owners.put(first_weights)

@@ -26,6 +26,7 @@ class Request:
     seeds: tuple[int, ...]
     uplink_mbit: float = 0.0  # each owner's upload speed in Mbit/s; 0 if it is not given
     wants_curves: bool = False  # whether the results should have learning curves
+    folder: str = ""  # for the mirrors (`gossipd.trial`); '' to run in the current folder
 
     @classmethod
     def from_json(cls, text: str) -> Request:

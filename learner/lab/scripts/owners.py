@@ -41,6 +41,9 @@ from gossipd.script.owner_process import Start
 from gossipd.system.files import remove_tree
 from gossipd.system.processes import exit_reason, may_have_lacked_memory
 from gossipd.system.shared_memory import map_memory
+from gossipd.trial.folders import Mirrors
+from gossipd.trial.mirror import Mirror
+from gossipd.trial.writes import MIRROR, WRITES, WRITES_LOG
 from learner import seeds
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -49,6 +52,7 @@ from learner.job.settings import Job
 from learner.lab.scripts.pooling import GradientPool
 from learner.lab.scripts.processes import Common, OwnerProcess, common_environment
 from learner.lab.scripts.script import Script
+from learner.model.fragments import Ranges
 from learner.schema import as_table
 from learner.script.attachment import NOT_FINITE
 from learner.script.trainer import ScriptTrainer
@@ -60,7 +64,8 @@ EXIT_S = 5.0  # how long a script that has closed its connection gets to print i
 NO_RECORDS = Dataset(*[torch.empty(0)] * 4, classes=0)  # type: ignore[arg-type, misc]
 NO_EVALUATE = (
     "the script gives gossipd.attach no `evaluate`, so its models cannot be scored. Write"
-    ' gossipd.attach(…, evaluate=lambda: {"accuracy": …, "loss": …})'
+    ' gossipd.attach(…, evaluate=lambda: {"accuracy": …, "loss": …}). A Trainer needs an'
+    " evaluation set, or its callback gets that `evaluate`"
 )
 
 
@@ -96,6 +101,7 @@ class Owner(ScriptTrainer):
         """Wait until the script has attached. Raises LearnerError."""
         self.number = number
         self.process = process
+        self.writes_log = folder / WRITES_LOG
         self.steps = 0
         self.step_times_s: list[float] = []
         self.guard_warnings: list[str] = []  # what the guard against harmful updates has reported
@@ -148,8 +154,14 @@ class Owner(ScriptTrainer):
             raise self._failure() from error
         finally:
             self._pool.end_turn(self.number)
+        self.mark_joint()
         if self.guard is not None and (warning := self.guard.take_warning(self._round)):
             self.guard_warnings.append(str(warning))
+
+    def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
+        """The laboratory shows a script only the models with which its rounds end."""
+        super().put(x, ranges)
+        self.mark_joint()
 
     def _serve_pool(self) -> None:
         """Answer the script's requests for pooling, if it has sent any.
@@ -251,12 +263,14 @@ def open_owners(
     pools: bool = False,
     threads: int = 1,
     at_once: int = 1,
+    mirrors: Mirrors | None = None,
 ) -> Iterator[Owners]:
     """Start one process of the script for each owner, and end them all after the block.
 
     `written` is the job as the user wrote it. `decide` gets the first owner's proposal, and returns
     the job that is run. `at_once` owners work at the same time, but all of them do if the run
-    `pools` gradients. Each owner has `threads` threads. Raises LearnerError.
+    `pools` gradients. Each owner has `threads` threads. Without `mirrors`, all run in the script's
+    folder. Raises LearnerError.
     """
     count = written.partition.parts
     pool = GradientPool()
@@ -265,7 +279,7 @@ def open_owners(
     with ExitStack() as stack:
         folder = Path(tempfile.mkdtemp(prefix="gossipd-lab-"))
         stack.callback(remove_tree, folder, ignore_errors=True)
-        starter = _Starter(script, written, folder, pools=pools, threads=threads)
+        starter = _Starter(script, written, folder, mirrors, pools=pools, threads=threads)
         stack.callback(starter.close)
         starting = stack.enter_context(ThreadPoolExecutor(at_once))
         working = stack.enter_context(ThreadPoolExecutor(count if pools else at_once))
@@ -297,7 +311,14 @@ class _Starter:
     """
 
     def __init__(
-        self, script: Script, written: Job, folder: Path, *, pools: bool, threads: int
+        self,
+        script: Script,
+        written: Job,
+        folder: Path,
+        mirrors: Mirrors | None,
+        *,
+        pools: bool,
+        threads: int,
     ) -> None:
         # The script fills in the number of rounds and steps, unless the user has set them.
         job_table = leaving_length_open(as_table(written), written)
@@ -307,8 +328,10 @@ class _Starter:
         self._script = script
         self._job = written
         self._folder = folder
+        self._mirrors = mirrors
+        self._mirror_of: dict[int, Mirror] = {}
         directory = str(Path(script.directory).absolute())
-        self._common = Common(script.leading_imports(), directory, common_environment(threads))
+        self._common = Common(script.shared_imports(), directory, common_environment(threads))
         self._processes: list[OwnerProcess] = []
         self._trainers: list[Owner] = []
         self._lock = threading.Lock()  # ensures that no process starts after `kill`
@@ -325,10 +348,19 @@ class _Starter:
             PART: f"{number + 1}/{self._job.partition.parts}",
             SEED: str(self._job.seed),
             SET: json.dumps(self._script.config),
+            WRITES: str(folder / WRITES_LOG),
         }
+        script = replace(self._script, directory=self._common.directory)
+        if self._mirrors is not None:
+            with _copying():
+                mirror = self._mirror_of[number] = self._mirrors.add(number)
+            directory = mirror.place_of(self._mirrors.directory)
+            file = os.path.relpath(self._mirrors.script, self._mirrors.directory)
+            script = replace(script, file=file, directory=str(directory))
+            variables |= {MIRROR: str(mirror.root), "PWD": str(directory)}
         start = Start(
-            self._script.words,
-            self._common.directory,
+            script.words,
+            script.directory,
             self._common.environment | variables,
             str(folder / "script.log"),
             self._seed,
@@ -345,6 +377,9 @@ class _Starter:
         while not (folder / PROPOSAL).exists():
             check_running(process, 0)
             time.sleep(POLL_S)
+        if self._mirrors is not None:
+            with _copying():
+                self._mirrors.share_downloads(self._mirror_of[0])
         return Proposal.read(folder)
 
     def attach(self, job: Job, number: int, process: OwnerProcess, pool: GradientPool) -> Owner:
@@ -367,3 +402,15 @@ class _Starter:
         for process in self._processes:
             with suppress(LearnerError):
                 process.exit_code(EXIT_S)
+        if self._mirrors is not None:
+            for mirror in self._mirror_of.values():
+                self._mirrors.prune(mirror)
+
+
+@contextmanager
+def _copying() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        hint = "set TMPDIR to a folder with more room"
+        raise LearnerError("disk", f"cannot give an owner its folder: {error}; {hint}") from None

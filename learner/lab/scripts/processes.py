@@ -31,6 +31,9 @@ from learner.errors import LearnerError
 SHOWN_LINES = 40  # the lines of output that an error shows; enough for a traceback through PyTorch
 SHOWN_BYTES = 1 << 16
 POLL_S = 0.01
+# These processes delete a dead script's files in /dev/shm, such as its workers' semaphores.
+CLEANERS = ("multiprocessing.resource_tracker", "torch_shm_manager")
+CLEAN_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +123,19 @@ def common_environment(threads: int) -> dict[str, str]:
     }
 
 
+def _let_cleaners_finish(group: int) -> None:
+    """If a process group has CLEANERS, kill its other processes, and wait for the cleaners."""
+    deadline = time.monotonic() + CLEAN_S
+    while time.monotonic() < deadline:
+        commands = processes.commands_in_group(group)
+        cleaners = {pid for pid in commands if any(name in commands[pid] for name in CLEANERS)}
+        if not cleaners:
+            return
+        for pid in commands.keys() - cleaners:
+            processes.kill(pid)
+        time.sleep(POLL_S)
+
+
 class OwnerProcess:
     """One owner's running script, with all processes that the script starts."""
 
@@ -174,7 +190,8 @@ class OwnerProcess:
             time.sleep(POLL_S)
 
     def kill(self) -> None:
-        """Kill the script and its child processes, without waiting for them to exit."""
+        """Kill the script and its child processes, without waiting for the script to exit."""
+        _let_cleaners_finish(self._pid)
         self._tree.kill()
         # If the fork server has ended, the script ends by itself.
         with contextlib.suppress(LearnerError):

@@ -9,7 +9,9 @@ installed ones.
 from __future__ import annotations
 
 import ast
+import contextlib
 import hashlib
+import re
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -22,6 +24,9 @@ from learner.schema import Problem, setting
 
 FLOWER_PROJECT = "pyproject.toml"
 FLOWER_MODULES = ("gossipd.flower.app", "flwr.clientapp", "flwr.serverapp.strategy")
+LATER_MODULES = ("torch", "torch._dynamo", "gossipd.attaching")  # each optimizer imports _dynamo
+# With `sys.path`, the script may have more code than is read here.
+SETS_VARIABLES = re.compile(rb"environ\b(?!\.get\()|putenv|dotenv|sys\.path")
 # How many own modules `_leading_imports` follows in a chain. Their imports may form a circle.
 MAX_DEPTH = 5
 WITH_DAEMONS = "run it with real daemons: gossipd local JOB.toml --train COMMAND"
@@ -83,6 +88,14 @@ class Script:
         except NoFlowerApp:  # the run reports this error later
             return ()
         return (*FLOWER_MODULES, *_leading_imports(_file_of(client, self.path), self.path))
+
+    def shared_imports(self) -> tuple[str, ...]:
+        """Add to `leading_imports` what every script loads later, unless its code may set
+        environment variables that PyTorch reads as it loads."""
+        with contextlib.suppress(OSError):  # the run reports this error later
+            if not any(SETS_VARIABLES.search(file.read_bytes()) for file in self._code_files()):
+                return (*self.leading_imports(), *LATER_MODULES)
+        return self.leading_imports()
 
     def digest(self) -> str:
         """Hash the script's code, with the own modules that it imports. Raises LearnerError

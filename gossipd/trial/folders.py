@@ -1,0 +1,182 @@
+"""The mirrors of one comparison, and the notes that tell the user which files were written."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+import tempfile
+from collections import Counter
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from gossipd.quantities import data_size
+from gossipd.system.files import remove_tree
+from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
+
+PREPARED = "prepared"
+MAX_NAMED = 5
+MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
+NO_LINKS = (
+    "this system allows no symbolic links here, so all owners and ways have run in your folder, and"
+    " may have resumed from each other's files. On Windows, switch on Developer Mode"
+)
+
+
+class Mirrors:
+    """Makes the mirrors for the runs of one script, in `root`. Methods raise OSError."""
+
+    def __init__(self, root: Path, directory: Path, script: Path) -> None:
+        """`directory` is the script's working directory."""
+        self._root = root
+        self._runs = Counter[str]()
+        self._run_folder = root
+        self.directory = directory.resolve()
+        self.script = script.resolve()
+        self._prepared = Mirror(root / PREPARED)
+        self._prepared_paths: list[Path] | None = None  # None until the first script has attached
+
+    def begin_run(self, name: str) -> None:
+        """Give the next mirrors a folder with this name, and a number for each repetition."""
+        self._runs[name] += 1
+        self._run_folder = self._root / f"{name}-{self._runs[name]}"
+
+    def add(self, owner: int) -> Mirror:
+        """Make an owner's mirror. Several threads may call this."""
+        mirror = Mirror(self._run_folder / f"owner{owner}")
+        mirror.add_folder(self.directory)
+        mirror.add_folder(self.script if self.script.is_dir() else self.script.parent)
+        for path in self._prepared_paths or ():
+            mirror.detach(mirror.place_of(path).parent)
+            if not os.path.lexists(mirror.place_of(path)):
+                mirror.add(self._prepared.place_of(path), mirror.place_of(path))
+        return mirror
+
+    def share_downloads(self, first: Mirror) -> None:
+        """Give all later owners the files that the first one has created before it attached, unless
+        they are small. Otherwise each would download its data again."""
+        if self._prepared_paths is not None:
+            return
+        self._prepared_paths = []
+        sizes = {entry: _size_of(files_in(entry)) for entry in first.new_entries()}
+        if sum(sizes.values()) <= SMALL_BYTES:
+            return
+        for entry in filter(sizes.get, sizes):
+            self._prepared_paths.append(first.original_of(entry))
+            shared = self._prepared.place_of(first.original_of(entry))
+            shared.parent.mkdir(parents=True, exist_ok=True)
+            if sizes[entry] > SMALL_BYTES:
+                entry.rename(shared)
+                first.add(shared, entry)
+            elif entry.is_dir():  # it stays, because it may have an open log
+                shutil.copytree(entry, shared, symlinks=True)
+            else:
+                shutil.copy2(entry, shared)
+
+    def prune(self, mirror: Mirror) -> None:
+        """Keep only what an ended script has written."""
+        mirror.prune(self._prepared)
+
+
+class ComparisonFiles:
+    """Gives a comparison its folder, and finds out afterwards what has become of the files."""
+
+    def __init__(self) -> None:
+        self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
+        self._before = self._versions()
+        self.root = self._folder if self._can_link() else None
+
+    def _can_link(self) -> bool:
+        link = self._folder / "link"
+        with contextlib.suppress(OSError):
+            link.symlink_to(Path.cwd(), target_is_directory=True)
+            works = link.is_symlink() and link.anchor == Path.cwd().anchor
+            link.unlink()
+            return works
+        return False
+
+    def end(self) -> list[str]:
+        """Delete the folder unless it has written files, and return the notes for the user."""
+        notes = [] if self.root else [NO_LINKS]
+        prepared = Mirror(self._folder / PREPARED)
+        for root in self._folder.glob("*-*/owner*"):  # an interrupted run has not been pruned
+            Mirror(root).prune(prepared)
+        if written := files_in(self._folder):
+            example = min(
+                written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
+            )
+            notes.append(
+                f"each way and owner had its own copy of your folder. What they wrote"
+                f" ({data_size(_size_of(written))}) is in {self._folder}, such as"
+                f" {example.relative_to(self._folder)}"
+            )
+        else:
+            remove_tree(self._folder, ignore_errors=True)
+        after = self._versions()
+        if changed := {path for path, _ in self._before.items() ^ after.items()}:
+            notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
+        return notes
+
+    def _versions(self) -> dict[Path, tuple[int, int] | None]:
+        """Look at the user's files, apart from tools' folders and this command's own output."""
+        outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
+        versions: dict[Path, tuple[int, int] | None] = {}
+        folders = [Path.cwd()]
+        for folder in folders:
+            if len(versions) > MAX_WATCHED:
+                break
+            _, subfolders, files = next(os.walk(folder), ("", [], []))
+            if "pyvenv.cfg" in files and folder != folders[0]:
+                continue
+            visible = [folder / name for name in sorted(subfolders) if not _is_of_tool(name)]
+            folders += [path for path in visible if path != self._folder and not _is_loop(path)]
+            for file in (folder / name for name in files):
+                with contextlib.suppress(OSError):
+                    if not any(os.path.samestat(file.stat(), output) for output in outputs):
+                        versions[file] = version_of(file)
+        return versions
+
+
+def shared_files_note(logs: Iterable[Path]) -> str:
+    """Name the files that several scripts have written, from their logs (`writes`); '' for none."""
+    counts = Counter(
+        path for log in logs if log.exists() for path in set(log.read_bytes().split(b"\0")[:-1])
+    )
+    paths = [Path(os.fsdecode(path)) for path, scripts in counts.items() if scripts > 1]
+    shared = [
+        path
+        for path in paths
+        if os.path.isfile(path)
+        and path.stat().st_size
+        and not any(map(_is_of_tool, _shortened(path).parent.parts))
+    ]
+    if not shared:
+        return ""
+    return (
+        f"several scripts have written {_names_of(shared)}, so one may overwrite or resume from"
+        " another's. Put gossipd.part()[0] into the name; --compare keeps relative paths apart"
+    )
+
+
+def _is_of_tool(folder_name: str) -> bool:
+    """Whether a folder is hidden, or a cache."""
+    return folder_name.startswith((".", "__pycache__", "torchinductor_"))
+
+
+def _is_loop(folder: Path) -> bool:
+    return os.path.islink(folder) and any(
+        parent.resolve().is_relative_to(folder.resolve()) for parent in folder.parents
+    )
+
+
+def _size_of(files: Iterable[Path]) -> int:
+    return sum(file.stat().st_size for file in files)
+
+
+def _shortened(path: Path) -> Path:
+    return path.relative_to(Path.cwd()) if path.is_relative_to(Path.cwd()) else path
+
+
+def _names_of(paths: Collection[Path]) -> str:
+    names = ", ".join(sorted(str(_shortened(path)) for path in paths)[:MAX_NAMED])
+    return f"{names} and {len(paths) - MAX_NAMED} more" if len(paths) > MAX_NAMED else names

@@ -1,0 +1,115 @@
+"""Watches which files a script writes, from within its process.
+
+It sees Python's own functions through an audit hook (PEP 578), `torch.save` and safetensors. Other
+compiled code, and programs that the script starts, write unseen.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import os
+import sys
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+from gossipd.script.after_import import after_import
+from gossipd.trial.mirror import Mirror
+
+# Environment variables: the file that lists the paths written outside of a mirror, each ended by a
+# zero byte, and the root of the mirror.
+WRITES = "GOSSIPD_WRITES"
+MIRROR = "GOSSIPD_MIRROR"
+WRITES_LOG = "writes"  # the usual name of that file
+WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+# These events change what their first argument leads to, also through a link.
+CHANGES = ("os.truncate", "os.chmod", "os.utime", "os.rmdir", "shutil.rmtree", "sqlite3.connect")
+# These change only a folder's entries. By event: which arguments are such entries.
+ENTRIES = {
+    "os.remove": [0],
+    "os.mkdir": [0],
+    "os.rename": [0, 1],
+    "os.link": [1],
+    "os.symlink": [1],
+}
+EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
+
+
+@functools.cache
+def watch() -> None:
+    """Begin to watch, as the environment says."""
+    root = os.environ.get(MIRROR)
+    watcher = _Watcher(Path(os.environ[WRITES]), Mirror(Path(root)) if root else None)
+
+    def on_event(event: str, arguments: tuple[Any, ...]) -> None:
+        if event in EVENTS:
+            watcher.on_event(event, arguments)
+
+    def announcing(save: Callable[..., Any], keyword: str) -> Callable[..., Any]:
+        @functools.wraps(save)
+        def announce_and_save(*arguments: Any, **options: Any) -> Any:
+            file = arguments[1] if len(arguments) > 1 else options.get(keyword)
+            watcher.on_event("open", (file, "w", os.O_TRUNC))
+            return save(*arguments, **options)
+
+        return announce_and_save
+
+    def watch_torch(torch: Any) -> None:
+        torch.save = torch.serialization.save = announcing(torch.save, "f")
+
+    def watch_safetensors(module: ModuleType) -> None:
+        # Libraries import `save_file` by name, so replace the function that it calls.
+        vars(module)["serialize_file"] = announcing(module.serialize_file, "filename")
+
+    sys.addaudithook(on_event)
+    after_import("torch", watch_torch)
+    after_import("safetensors.torch", watch_safetensors)
+
+
+class _Watcher:
+    def __init__(self, log: Path, mirror: Mirror | None) -> None:
+        self._log = log
+        self._mirror = mirror
+        self._logged: set[Path] = set()
+        self._begin_process()
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._begin_process)
+
+    def _begin_process(self) -> None:
+        self._lock = threading.RLock()
+        self._is_busy = False  # its own work causes events too
+
+    def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Called before the change. An error here keeps the script from making it."""
+        if event == "open" and not arguments[2] & WRITING:
+            return
+        with self._lock:
+            if self._is_busy:
+                return
+            self._is_busy = True
+            try:
+                for index in ENTRIES.get(event, [0]):
+                    if isinstance(arguments[index], str | bytes | os.PathLike):
+                        path = Path(os.fsdecode(arguments[index])).absolute()
+                        self._before(event, path, arguments)
+            finally:
+                self._is_busy = False
+
+    def _before(self, event: str, path: Path, arguments: tuple[Any, ...]) -> None:
+        if "__pycache__" in path.parts or (event == "os.mkdir" and path.exists()):
+            return
+        if self._mirror is not None:
+            truncates = event == "open" and arguments[2] & os.O_TRUNC
+            changed = path.parent if event in ENTRIES else path
+            self._mirror.detach(changed, keeps_content=not truncates)
+        if event not in ("open", "os.rename", "sqlite3.connect"):
+            return
+        path = path.parent.resolve() / path.name
+        is_own = self._mirror is not None and path.is_relative_to(self._mirror.root)
+        if not is_own and path not in self._logged:
+            self._logged.add(path)
+            with contextlib.suppress(OSError), self._log.open("ab") as log:  # the trial may be over
+                log.write(os.fsencode(path) + b"\0")

@@ -1,0 +1,222 @@
+"""A trial leaves the user's files alone, and runs a script as Python would."""
+
+import importlib.util
+import json
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+
+from cli import gossipd
+from gossipd.trial import mirror
+from gossipd.trial.mirror import SMALL_BYTES, Mirror
+from learner.job.reading import job_from_table
+from learner.lab import Script, run_script
+
+TRAIN = """
+import torch, gossipd
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.SGD(model.parameters(), 0.1)
+gossipd.part()
+peer = gossipd.attach(model, optimizer, steps=10, evaluate=lambda: {"joint": peer.is_joint})
+save()
+while not peer.finished:
+    model(torch.ones(2)).backward()
+    optimizer.step()
+"""
+SAVES = """
+from pathlib import Path
+import shutil, sys
+import safetensors.torch
+assert Path("../data/table").read_text() == "rows"
+assert Path("out/large.pt").read_bytes().startswith(b"mine") and not Path("resume").exists()
+if not Path("download").exists():
+    Path("download").write_bytes(bytes(2 << 20))
+    open(sys.argv[1], "a").write("download ")
+def save():
+    torch.save(model.state_dict(), "out/large.pt")
+    torch.save(model.state_dict(), f=Path(__file__).with_name("small.pt"))
+    safetensors.torch.save_file(model.state_dict(), "out/large.safetensors")
+    open("out/large.log", "a").write("more")
+    Path("resume").write_text("state")
+    Path("../data/table").write_text("changed")
+    shutil.rmtree("../old")
+    open(sys.argv[1], "a").write("save ")
+"""
+
+
+@pytest.fixture
+def project(tmp_path, monkeypatch):
+    for folder in ("home/project/out", "home/data", "home/old", "temporary"):
+        (tmp_path / folder).mkdir(parents=True)
+    monkeypatch.chdir(tmp_path / "home/project")
+    return Path.cwd()
+
+
+def compare(script, capsys, *arguments, peers=2):
+    Path("train.py").write_text(script)
+    command = ["local", "--peers", str(peers), "--compare", "--json", "train.py", *arguments]
+    assert gossipd.main(command) == 0, capsys.readouterr().err
+    return json.loads(capsys.readouterr().out)
+
+
+@pytest.mark.gate
+def test_each_way_and_owner_has_its_own_files_and_an_absolute_path_is_named(
+    project, capsys, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temporary"))
+    pytest.importorskip("safetensors")
+    files = {f"out/large.{kind}": b"mine" * SMALL_BYTES for kind in ("pt", "safetensors", "log")}
+    files |= {"small.pt": b"mine", "../data/table": b"rows", "../old/file": b"old"}
+    for name, content in files.items():
+        Path(name).write_bytes(content)
+    summary = compare(SAVES + TRAIN, capsys, str(project / "absolute"))
+
+    assert [name for name in files if Path(name).read_bytes() != files[name]] == []
+    assert {path.name for path in project.iterdir()} == {"out", "small.pt", "train.py", "absolute"}
+    assert Path("absolute").read_text().split() == ["download", *["save"] * 8]
+    assert list(summary["comparison"].values()) == [{"joint": 1}] * 4
+    shared, where, changed = summary["notes"]
+    assert shared.startswith("several scripts have written absolute,")
+    assert changed.endswith("have changed meanwhile: absolute")
+    (kept,) = Path(tempfile.gettempdir()).glob("gossipd-compare-*")
+    assert str(kept) in where
+    assert len(list(kept.rglob("large.pt"))) == 8
+    assert not [path for path in kept.rglob("*") if path.is_symlink() or path.suffix == ".py"]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege")
+def test_a_large_folder_can_be_walked_before_and_after_a_write(project, tmp_path, monkeypatch):
+    monkeypatch.setattr(mirror, "MAX_ENTRIES", 1)
+    Path("out/cats").mkdir()
+    Path("out/cats/1.png").touch()
+    own = Mirror(tmp_path / "temporary/own")
+    own.add_folder(project)
+    out = own.place_of(project / "out")
+    assert out.is_symlink()
+    assert len(list(out.rglob("*.png"))) == 1
+    own.detach(out / "../out/2.png")
+    (out / "../out/2.png").touch()
+    assert len(list(out.rglob("*.png"))) == 2
+    assert not Path("out/2.png").exists()
+
+
+def test_torch_loads_after_the_scripts_variables_and_is_seeded(project, simulate_here):
+    script = """
+import os, sys
+assert "torch" not in sys.modules
+os.environ["SOME_SETTING"] = "1"
+import numpy
+def save():
+    model.bias.data += numpy.random.rand()
+"""
+    assert simulate_here(script + TRAIN).models.equal(simulate_here(script + TRAIN).models)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has /dev/shm")
+def test_the_semaphores_of_workers_are_deleted(project, simulate_here):
+    script = """
+import multiprocessing
+lock = multiprocessing.get_context("forkserver").Lock()
+def save():
+    open("name", "w").write(lock._semlock.name[1:])
+"""
+    simulate_here(script + TRAIN)
+    assert not Path("/dev/shm", f"sem.{Path('name').read_text()}").exists()
+
+
+@pytest.fixture
+def simulate_here():
+    def simulate(text):
+        Path("train.py").write_text(text)
+        table = {"model": {"name": "script"}, "partition": {"parts": 1}}
+        return run_script(Script("train.py"), job_from_table(table, source="test"))
+
+    return simulate
+
+
+TRAINERS = {
+    "transformers": """
+from transformers import Trainer, TrainingArguments
+from gossipd.transformers import GossipCallback
+class Model(torch.nn.Linear):
+    def forward(self, x, labels):
+        return {"loss": (super().forward(x) - labels).square().mean()}
+callbacks = [GossipCallback()]
+args = TrainingArguments("out", max_steps=30, learning_rate=0.01, report_to="none")
+Trainer(Model(4, 1), args, train_dataset=rows, eval_dataset=rows, callbacks=callbacks).train()
+""",
+    "lightning": """
+import lightning
+from gossipd.lightning import GossipCallback
+class Model(lightning.LightningModule):
+    def __init__(self):
+        super().__init__()
+        self.layer = torch.nn.Linear(4, 1)
+    def training_step(self, batch):
+        return (self.layer(batch["x"]) - batch["labels"]).square().mean()
+    def validation_step(self, batch):
+        self.log("val_loss", self.training_step(batch))
+    def configure_optimizers(self):
+        return torch.optim.Adam(self.parameters(), 0.01)
+loader = torch.utils.data.DataLoader(rows, batch_size=8)
+trainer = lightning.Trainer(max_steps=30, logger=False, callbacks=[GossipCallback()])
+trainer.fit(Model(), loader, loader)
+""",
+}
+
+
+@pytest.mark.parametrize("library", TRAINERS)
+def test_a_trainer_is_scored_on_its_evaluation_set(project, simulate_here, library):
+    if importlib.util.find_spec(library) is None:
+        pytest.skip(f"{library} is not installed")
+    data = """
+import torch
+from learner.imports import torchvision
+torchvision()
+rows = [{"x": x, "labels": x.sum(0, keepdim=True)} for x in torch.randn(56, 4)]
+"""
+    outcome = simulate_here(data + TRAINERS[library])
+    first, second, third, *_ = [figures.metrics["loss"] for figures in outcome.rounds]
+    assert first > second > third
+    assert (outcome.steps, list(outcome.metrics)) == ([30], ["loss"])
+
+
+JOINT = """
+import json, torch, gossipd
+torch.manual_seed(gossipd.part()[0])
+model = torch.nn.Linear(2, 1)
+optimizer = torch.optim.Adam(model.parameters(), 0.1)
+seen = []
+def evaluate():
+    if "peer" in globals():
+        seen.append((peer.is_joint, model.weight.tolist()))
+    return {"loss": model.weight.norm()}
+peer = gossipd.attach(model, optimizer, steps=40, evaluate=evaluate)
+while not peer.finished:
+    optimizer.zero_grad()
+    model(torch.randn(2)).square().backward()
+    optimizer.step()
+    peer.step()
+    evaluate()
+torch.save(model.state_dict(), "model.pt")
+json.dump(seen, open(f"seen{gossipd.part()[0]}", "w"))
+"""
+
+
+@pytest.mark.parametrize("delay", [0, 3])
+def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
+    tmp_path, monkeypatch, capsys, delay
+):
+    monkeypatch.chdir(tmp_path)
+    Path("train.py").write_text(JOINT)
+    training = f"training = {{evaluate_every = 1, delay = {delay}}}"
+    Path("job.toml").write_text(f'model.name = "script"\npartition.parts = 2\n{training}')
+    assert gossipd.main(["local", "job.toml", "--train", f"{sys.executable} train.py"]) == 0
+    assert "several scripts have written model.pt, so" in capsys.readouterr().err
+    north, south = (json.loads(Path(f"seen{part}").read_text()) for part in range(2))
+    of_south = [weights for _, weights in south]
+    assert [is_joint for is_joint, _ in north] == [weights in of_south for _, weights in north]
+    assert north[-1][0]
+    assert sum(is_joint for is_joint, _ in north) >= 4
