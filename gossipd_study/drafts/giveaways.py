@@ -31,7 +31,7 @@ from gossipd.tasks.scoring import leaning
 from gossipd_study.drafts import meanings
 from gossipd_study.drafts.column_draft import Draft, KindQuestion, kind_remedy, left_out
 from learner.data.tables.events import happened, time_and_event
-from learner.data.tables.files.cells import Cells, Numbers, Places
+from learner.data.tables.files.cells import Cells, Mask, Numbers, Places
 from learner.data.tables.files.reading import Table
 from learner.data.tables.groups import ids_in
 from learner.job.columns import Column
@@ -49,7 +49,6 @@ MIN_COVERAGE = 0.5
 # death may explain only a part of the deaths.
 MIN_EVENT_COVERAGE = 0.2
 MAX_VALUE_CHANCE = 0.01  # that one of several values is in a single class by coincidence
-MAX_CODES = 5  # a column with more different numbers is a score, whose ends may well be pure
 MAX_CHANCE = 1e-6  # that a pattern is a coincidence
 MIN_DIFFERENT_TIMES = 12  # fewer are terms or visits that were planned
 UNITS = r"(time|days?|weeks?|months?|mos?|years?|yrs?|duration)"
@@ -213,7 +212,7 @@ def _has_telling_values(
     labels, classes, class_sizes = numpy.unique(
         target[has_target], return_inverse=True, return_counts=True
     )
-    _, value_of_row, value_sizes = numpy.unique(
+    values, value_of_row, value_sizes = numpy.unique(
         inputs[has_target], return_inverse=True, return_counts=True
     )
     event_class = None
@@ -226,12 +225,29 @@ def _has_telling_values(
     is_unusual = value_of_row != value_sizes.argmax()
     if _singles_out_a_class(classes[is_unusual], class_sizes, event_class):
         return True
-    if event_class is None or (column.kind in SCALED and len(value_sizes) > MAX_CODES):
+    if event_class is None:
         return False
     events = numpy.bincount(value_of_row, weights=classes == event_class)
     prevalence = class_sizes[event_class] / len(classes)
     is_telling = (events >= MIN_PURITY * value_sizes) & (prevalence**events < MAX_VALUE_CHANCE)
+    if column.kind in SCALED:
+        is_other = ~is_telling[value_of_row] & numpy.isfinite(values[value_of_row])
+        others = values[value_of_row[is_other]]
+        has_event = classes[is_other] == event_class
+        for place in numpy.flatnonzero(is_telling & numpy.isfinite(values)):
+            if _risk_rises_towards(values[place], value_sizes[place], others, has_event):
+                is_telling[place] = False
     return _singles_out_a_class(classes[is_telling[value_of_row]], class_sizes, event_class)
+
+
+def _risk_rises_towards(value: float, rows: int, others: Numbers, has_event: Mask) -> bool:
+    """Return whether a number, whose `rows` all have the event, is just the end of a score.
+
+    It is if the risk of equally many nearest rows is closer to 1 than to that of all `others`."""
+    if len(others) <= rows:
+        return False
+    nearest = abs(others - value).argpartition(rows)[:rows]
+    return bool(has_event[nearest].mean() > (1 + has_event.mean()) / 2)
 
 
 def _singles_out_a_class(classes: Places, class_sizes: Any, event: int | None = None) -> bool:

@@ -115,3 +115,15 @@ def test_a_cause_of_death_is_found_where_most_have_died(warnings):
 
 def test_a_group_in_which_none_has_died_gives_nothing_away(warnings):
     assert warnings({"stage": numpy.where(~DIED & (CHANCE < 0.7), "early", "late")}) == {}
+
+
+@pytest.mark.parametrize("code", [0, 11, 20])
+def test_a_number_gives_the_outcome_away_as_a_word_does(warnings, code):
+    cells = numpy.where(DIED & (CHANCE < 0.5), code, 2 + 2 * (DAYS % 7))
+    assert "some of its values nearly tell died" in warnings({"x": cells})["x"]
+
+
+def test_the_end_of_a_score_gives_nothing_away(warnings):
+    score = (2 * NOISE + 6 * DIED + 3).round().clip(1, 10)
+    assert DIED[score == 10].all()
+    assert warnings({"score": score}) == {}
