@@ -16,6 +16,7 @@ BY_RECORD = 3
 WHOLE = 4
 REDUCED = 5
 SPACED = 6
+SUBHEADINGS = 7
 VERSIONS = {
     AS_STORED: "only uint8 is divided by 255, and axes and pictures are taken as they are stored",
     AS_SEEN: "images of whole numbers are divided by 255, channels are moved to the front, and"
@@ -25,6 +26,7 @@ VERSIONS = {
     WHOLE: "as 3, and a pretrained base gets the whole of a picture, and a long text in windows",
     REDUCED: "as 4, and a large JPEG is decoded at a half, a quarter or an eighth of its size",
     SPACED: "as 5, and a table's numbers may have any kind of space between their thousands",
+    SUBHEADINGS: "as 6, and further lines of headings below a table's column names are left out",
 }
 TEXT_TOKENS = 8192  # the most tokens that version 4 reads of a text: about 6,000 English words
 # For each version, the earliest version that converts a record to the same inputs. There are three

@@ -81,7 +81,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
         weight_count = weights_for_table(network.name, column_dicts, output_count)
         adjustment = Adjustment(penalty_factor=_design_effect(table, columns, options))
 
-    settings = preparation_line(has_spaced_numbers=table.has_spaced_numbers)
+    settings = preparation_line(table.needed_preparation)
     settings += event_line + inputs.picture_settings
     return ModelDraft(
         network=network,

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from gossipd.bases.pin import Base
-from gossipd.inputs.preparation import REDUCED, SPACED
+from gossipd.inputs.preparation import REDUCED
 from gossipd.messages import Message
 from gossipd.tasks import Task
 from gossipd_study.drafts import bases
@@ -112,7 +112,7 @@ def optimizer_section(model: ModelDraft) -> str:
     )
 
 
-def preparation_line(*, has_spaced_numbers: bool = False) -> str:
-    """Write `data.preparation`. Peers of 0.4.0 lack SPACED, so only tables that need it get it."""
-    version = SPACED if has_spaced_numbers else REDUCED
+def preparation_line(needed: int = 0) -> str:
+    """Write `data.preparation`. Older peers lack later versions, so use one only if `needed`."""
+    version = max(REDUCED, needed)
     return f"preparation = {version}  # the version of the rules by which files become inputs\n"

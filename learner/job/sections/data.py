@@ -130,7 +130,12 @@ class Data:
         minimum=0,
         maximum=preparations.NEWEST,
         since=18,
-        values_since={preparations.WHOLE: 19, preparations.REDUCED: 19, preparations.SPACED: 21},
+        values_since={
+            preparations.WHOLE: 19,
+            preparations.REDUCED: 19,
+            preparations.SPACED: 21,
+            preparations.SUBHEADINGS: 23,
+        },
     )
 
     @property

@@ -289,7 +289,7 @@ def test_a_space_between_thousands_is_read(table, space, mark, delimiter):
     amounts = AGES * 17 + (0.125 if mark else 0)
     cells = [f"{amount:_}".replace("_", space).replace(".", mark) for amount in amounts]
     spaced = table(x=cells, died=DIED, delimiter=delimiter)
-    assert "preparation = 6" in preparation_line(has_spaced_numbers=spaced.has_spaced_numbers)
+    assert "preparation = 6" in preparation_line(spaced.needed_preparation)
     assert fit(spaced, job_columns(drafted(spaced))).values["x"].tolist() == amounts.tolist()
 
 

@@ -141,7 +141,7 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     for name, cells in zip(map(tidy, row.cells), columns, strict=False):
         if name and (name in cells or is_missing_word(name)):
             return False
-    numeric = [index for index, cells in enumerate(columns) if _are_amounts(cells)]
+    numeric = [index for index, cells in enumerate(columns) if are_amounts(cells)]
     if not numeric:  # without numbers, only repeated values tell a table from plain text
         has_category = any(2 * len(set(cells)) <= len(cells) for cells in columns if any(cells))
         return has_category and is_set_off and _is_widest(rows, place)
@@ -179,7 +179,7 @@ def _same_width(rows: Sequence[Row]) -> list[Row]:
     return [row for row in rows if len(row.cells) == len(rows[0].cells)]
 
 
-def _are_amounts(cells: Sequence[str]) -> bool:
+def are_amounts(cells: Sequence[str]) -> bool:
     """Return whether most cells of a column that are not missing are amounts."""
     known = [cell for cell in cells if not is_missing(cell)]
     amounts = sum(AMOUNT.fullmatch(cell) is not None for cell in known)

@@ -33,7 +33,7 @@ from typing import Any
 import numpy
 
 from gossipd.inputs.columns import NONE, is_missing
-from gossipd.inputs.preparation import NEWEST, SPACED
+from gossipd.inputs.preparation import NEWEST, SPACED, SUBHEADINGS
 from gossipd.messages import Message
 from learner.data.disk import limited
 from learner.data.tables.files import (
@@ -57,6 +57,7 @@ from learner.data.tables.files.cells import (
     number_text,
 )
 from learner.data.tables.files.codebook import Codebook
+from learner.data.tables.files.headings import SubheadingsNote
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LossNote,
@@ -106,7 +107,8 @@ class Table:
     parts: Callable[[], Iterator[Table]] | None = None
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
-    has_spaced_numbers: bool = False  # whether numbers such as 1 234 were read
+    # The version of the preparation that its spaced numbers or subheadings need; else 0.
+    needed_preparation: int = 0
 
     def __len__(self) -> int:
         return len(self.rows)
@@ -300,8 +302,11 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
         contents.lines,
         codebook=contents.codebook,
         durations=contents.durations,
-        has_spaced_numbers=bool(spaced),
     )
+    if any(isinstance(note, SubheadingsNote) for note in notes):
+        table.needed_preparation = SUBHEADINGS
+    elif spaced:
+        table.needed_preparation = SPACED
     _drop_superfluous_rows(table, contents)
     return table
 

@@ -2,15 +2,12 @@
 encoding, the separator of the cells, the line of the column names, the decimal mark, and which
 columns are numbers. `text_files` then reads the whole file in that form.
 
-A *preamble* is the lines above the column names (`preambles`). The *preparation* is the version of
-the preprocessing that the job uses. Older versions must keep finding the same column names, because
-stored jobs refer to them. `Packed` is the file, which may be compressed. `Unclear` is the error for
-a file that cannot be read, with a message for its owner. A `LossNote` tells the owner that a part
-of the file is left out.
+`headings` decides where the records begin. `Packed` is the file, which may be compressed. `Unclear`
+is the error for a file that cannot be read, with a message for its owner. A `LossNote` tells the
+owner that a part of the file is left out.
 
-The *header* is the row of column names, and a `place` is an index into the list of rows. A `Row`
-has its `cells`, and the numbers (from 1) of its first and last line, `begin` and `end`. Its *width*
-is its number of cells. For example:
+A `Row` has its `cells`, and the numbers (from 1) of its first and last line, `begin` and `end`. Its
+*width* is its number of cells. For example:
 
     Export of ward 3        a title, which is a preamble
     age;weight;sex          the header; the separator is ";", and the width is 3
@@ -23,7 +20,6 @@ import codecs
 import contextlib
 import csv
 import io
-import itertools
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
@@ -31,18 +27,14 @@ from dataclasses import dataclass
 
 from gossipd.inputs.columns import NONE, NUMBER, is_missing
 from gossipd.inputs.limits import amount
-from gossipd.inputs.missing_words import is_missing_word
-from gossipd.inputs.preparation import WHOLE
-from gossipd.messages import Message
 from learner.data.tables.files import sizes
+from learner.data.tables.files.headings import find_start
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
     LossNote,
     Unclear,
     decimal_mark,
-    has_spaced_number,
     in_lines,
-    named,
     tidy,
 )
 from learner.data.tables.files.packing import Packed
@@ -50,8 +42,6 @@ from learner.data.tables.files.preambles import (
     PAIR,
     find_header,
     footer_length,
-    has_numbers,
-    is_inside_table,
 )
 from learner.data.tables.files.quotes import Row, rows_in
 
@@ -73,7 +63,6 @@ LINES_IN_BLOCK = 64
 MAX_BLOCK_BYTES = 1 << 28
 # Windows' encoding for most of Europe and America, if a file is not Unicode.
 WINDOWS = "cp1252"
-MAX_TITLES = 50  # the number of rows that are tried as the header
 NO_TEXT = "is not a text file with a table"
 LONG_LINE = (
     f"has a line of more than {amount(MAX_LINE_BYTES)}, which is the limit; check its line breaks,"
@@ -119,16 +108,14 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     if not rows:
         raise Unclear("the file is empty")
     # 3. The header.
-    place, names = _header(rows, preparation)
+    start = find_start(rows, preparation)
+    names = start.names
     if separator != ",":
         notes.append(f"cells separated by {separator!r}")
-    if place > (1 if sep_line else 0) or rows[place].begin > rows[0].begin:
-        notes.append(
-            LossNote(f"the column names are in line {rows[place].begin}; what is above is left out")
-        )
+    notes += start.notes
     # 4. The size. Extrapolate the number of rows from the sample, and refuse a table that is too
     # large. That is not possible if the file is compressed.
-    data_rows = [row.cells for row in rows[place + 1 :] if len(row.cells) == len(names)]
+    data_rows = [row.cells for row in rows[start.first_record :] if len(row.cells) == len(names)]
     expected_rows = 0 if packed.codec else len(data_rows) * packed.size_bytes // len(raw)
     sizes.check_cells(expected_rows * len(names))
     # 5. The decimal mark and the types of the columns, from the first rows.
@@ -154,7 +141,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         encoding=encoding,
         separator=separator,
         names=names,
-        begin=rows[place].end,
+        begin=rows[start.first_record - 1].end,
         decimal=mark,
         types=types,
         block_bytes=block_bytes,
@@ -304,157 +291,6 @@ def _rows(text: str, separator: str, is_whole: bool) -> list[Row]:
     return rows if is_whole or len(rows) < 2 else rows[:-1]
 
 
-def _header(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
-    """The place of the row with the column names, and a name for each column. Raises Unclear."""
-    first = _preamble_length(rows, preparation)
-    return _header_from(rows, first) if first else _header_below_titles(rows, preparation)
-
-
-def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
-    """Return the number of rows in the preamble, or 0 if there is none.
-
-    There are two searches for the header. `find_header` takes the header of the largest table in
-    the rows. The simpler `_header_below_titles` skips only titles and comments. This function also
-    returns 0 if the simpler search should decide.
-    """
-    header = find_header(rows)
-    if header is None or not header.place:
-        return 0
-    with contextlib.suppress(Unclear):
-        place, _ = _header_below_titles(rows, preparation)
-        # `place` is the result of the simpler search. It stands if it is not above the other
-        # header. It also stands if its line begins with #, because stored jobs may have their names
-        # from such a line.
-        if place >= header.place or rows[place].cells[0].startswith("#"):
-            return 0
-        # It stands, too, if the other header is really a row of its table.
-        if is_inside_table(rows, header.place, names_at=place):
-            return 0
-    return header.place
-
-
-def _header_below_titles(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
-    """Return the place of the header and the column names, for a table that has only titles and
-    comments above it. Raises Unclear.
-    """
-    # A job with a preparation below version WHOLE may have taken its names from the first line with
-    # #. So try that first, without skipping comments.
-    if preparation < WHOLE:
-        with contextlib.suppress(Unclear):
-            return _header_from(rows, 0)
-    return _header_from(rows, _comment_count(rows))
-
-
-def _header_from(rows: Sequence[Row], first: int) -> tuple[int, tuple[str, ...]]:
-    """Return the place of the header and the column names. The header is the first row, from the
-    index `first` on, that has a name for most columns. Raises Unclear.
-    """
-    # The table's width is the most common width of the rows.
-    width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
-    for place, row in enumerate(rows[first : first + MAX_TITLES], first):
-        names = [tidy(cell) for cell in row.cells]
-        rows_below = rows[place + 1 :]
-        full_rows = [other.cells for other in rows_below if len(other.cells) == width]
-        # This row has no numbers, and the next row has some.
-        looks_like_header = (
-            not has_numbers(names) and bool(rows_below) and has_numbers(rows_below[0].cells)
-        )
-        if len(names) == width and 2 * sum(map(bool, names)) <= width:
-            continue  # a title with empty cells beside it
-        names = _repaired(names, width, full_rows, looks_like_header=looks_like_header)
-        # A row of another width is skipped as a title. But if it looks like the header of most rows
-        # below it, the widths are the problem, and the owner must know.
-        if len(names) != width:
-            if len(names) > 1 and looks_like_header and len(full_rows) > len(rows_below) / 2:
-                # A message joins its parts with "; ", so this reads "Save it with ; between …".
-                raise Unclear(
-                    Message(
-                        f"line {row.begin} has {len(names)} column names, the rows have {width}"
-                        " cells. Are there decimal commas between commas? Save it with ",
-                        "between the cells",
-                    )
-                )
-            continue
-        names[0] = names[0].removeprefix("#").strip()
-        _check_names(names, row.begin)
-        if _has_second_header(names, full_rows):
-            raise Unclear(
-                Message(
-                    f"lines {row.begin} and {rows_below[0].begin} both look like column names",
-                    "delete one",
-                )
-            )
-        return place, tuple(names)
-    raise Unclear(
-        Message("there is no line with a name for each column", "write one above the rows")
-    )
-
-
-def _repaired(
-    names: list[str], width: int, full_rows: Sequence[Sequence[str]], *, looks_like_header: bool
-) -> list[str]:
-    """Repair a header that is one cell too long or too short; return any other row unchanged.
-    `full_rows` are the rows below it that have the table's `width`.
-    """
-    # It is too long if a separator follows the last name.
-    if len(names) == width + 1 and not names[-1]:
-        return names[:-1]
-    if len(names) == width - 1 and full_rows and looks_like_header:
-        # It is too short if a separator follows the last cell of each data row, or if the first
-        # column has row names, which R writes without a column name.
-        if not any(cells[-1].strip() for cells in full_rows):
-            return [*names, ""]
-        if _are_row_names([cells[0] for cells in full_rows]):
-            return ["", *names]
-    return names
-
-
-def _has_second_header(names: Sequence[str], full_rows: Sequence[Sequence[str]]) -> bool:
-    """Whether the first of the rows below the header `names` is a second line of names, such as a
-    line of units. The sign is that neither line has numbers, while all later rows have some.
-    """
-    if len(full_rows) <= 2 or has_numbers(full_rows[0]):
-        return False
-    number_counts = [sum(has_numbers((cell,)) for cell in cells) for cells in full_rows[1:]]
-    # A number with a space, such as 1 234, also shows that the row is data.
-    next_is_data = any(has_spaced_number(tidy(cell)) for cell in full_rows[0])
-    return all(number_counts) and not has_numbers(names) and not next_is_data
-
-
-def _comment_count(rows: Sequence[Row]) -> int:
-    """Return how many rows to skip as comments, which begin with #.
-
-    The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
-    without # may also follow comments of its own width, as cBioPortal writes them.
-    """
-    # The number of leading rows with #, which is also the index of the first row without #.
-    hash_rows = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
-    if not hash_rows or has_numbers(rows[hash_rows].cells):
-        # If that row has numbers, it is data. Then the header is the first row with # that has the
-        # same width. If there is none, skip nothing.
-        widths = [len(row.cells) for row in rows[: hash_rows + 1]]
-        return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
-    # The row has no numbers, so it is either the header or a data row of texts.
-    names = [tidy(cell) for cell in rows[hash_rows].cells]
-    same_width_comments = [n for n in range(hash_rows) if len(rows[n].cells) == len(names)]
-    below = [
-        row.cells for row in rows[hash_rows + 1 :][:MAX_TITLES] if len(row.cells) == len(names)
-    ]
-    # If no comment has its width, it is the header, provided that rows of its width follow.
-    if not same_width_comments or not below:
-        return hash_rows if below else 0
-    # It is a data row if one of its cells is a missing value, or occurs again in its column.
-    columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]
-    is_data_row = any(
-        is_missing(name) or is_missing_word(name) or name in cells
-        for name, cells in zip(names, columns, strict=True)
-    )
-    # Otherwise it is the header if several comments have its width, or if the rows below it have
-    # numbers. In all other cases, the first comment of that width is the header.
-    are_names = not is_data_row and (len(same_width_comments) > 1 or any(map(has_numbers, columns)))
-    return hash_rows if are_names else same_width_comments[0]
-
-
 @dataclass(frozen=True, slots=True)
 class SheetRows:
     """The table in a workbook's sheet: the column names, the numbers (from 1) of the data rows, and
@@ -471,52 +307,17 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     rows = [Row(cells, number, number) for number, cells in sheet if any(cells)]
     if len(rows) < 2:
         raise Unclear("there is no row below the column names")
-    first = _preamble_length(rows, preparation)
-    place, names = _header_from(rows, first) if first else _header_below_titles(rows, preparation)
-    below = [row.begin for row in rows[place + 1 :]]
-    notes = []
-    if place:
-        line = rows[place].begin
-        notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
+    start = find_start(rows, preparation)
+    records = rows[start.first_record :]
+    below = [row.begin for row in records]
+    notes = list(start.notes)
     # Leave out a footer only if the table also has a preamble. Without a preamble, such lines have
     # always been read as rows, and stored jobs count them.
-    if first and (count := footer_length(rows[place + 1 :])):
+    if start.has_preamble and (count := footer_length(records)):
         lines = in_lines(below[-count:][:SHOWN_LINES], count)
         notes.append(LossNote(f"what is below the table is left out ({lines})"))
         del below[-count:]
-    return SheetRows(names, tuple(below), tuple(notes))
-
-
-def _are_row_names(cells: Sequence[str]) -> bool:
-    """Return whether a column looks like R's row names: consecutive integers, or distinct texts."""
-    numbers = [cell for cell in cells if cell.isdecimal()]
-    if len(numbers) == len(cells):
-        return all(int(b) == int(a) + 1 for a, b in itertools.pairwise(cells))
-    return not numbers and len(set(cells)) == len(cells)
-
-
-def _check_names(names: Sequence[str], line: int) -> None:
-    """Raise Unclear if the names look like a row of data. Numbers are allowed as names only if they
-    are a year, or a regular series such as wavelengths.
-    """
-    numbers = [name for name in names if NUMBER.fullmatch(name)]
-    values = [float(name) for name in numbers]
-    steps = {round(b - a, 6) for a, b in itertools.pairwise(values)}
-    # A series has equal steps. Two numbers are enough only if they differ by 1.
-    is_series = len(steps) == 1 and (len(values) > 2 or steps == {1.0})
-    is_year = len(values) == 1 and 1900 <= values[0] <= 2100
-    # If all names are numbers, accept only a series that begins with 0, because pandas numbers
-    # unnamed columns in that way.
-    if len(numbers) == len(names):
-        is_series = is_series and len(values) > 2 and values[0] == 0
-        is_year = False
-    if numbers and not is_series and not is_year:
-        raise Unclear(
-            Message(
-                f"line {line} has numbers ({named(numbers, 3)}) where the column names should be",
-                "write a name for each column above the rows",
-            )
-        )
+    return SheetRows(start.names, tuple(below), tuple(notes))
 
 
 def _has_codes(cells: Iterable[str]) -> bool:

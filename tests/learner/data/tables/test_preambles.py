@@ -19,13 +19,13 @@ PREAMBLES = {
 FOOTER = [[], ["Exported by:", "Ann"], ["End of the report"]]
 
 
-def written(tmp_path, lines, separator):
+def written(tmp_path, lines, separator, **options):
     if separator == "xlsx":
         raw = workbook(lines)
     else:
         raw = "".join(separator.join(map(str, line)) + "\n" for line in lines).encode()
     (tmp_path / "export").write_bytes(raw)
-    return read(str(tmp_path / "export"))
+    return read(str(tmp_path / "export"), **options)
 
 
 @pytest.mark.cold
@@ -69,7 +69,51 @@ def test_a_line_below_sparse_rows_takes_no_records_away(tmp_path, odd_lines, sep
     assert len(table) >= len(ROWS)
 
 
-def test_two_lines_of_names_below_a_preamble_are_a_question(tmp_path):
+def test_two_lines_of_names_below_a_preamble_are_a_question_in_a_stored_job(tmp_path):
     units = ["code", "letter", "years", "kg", "flag"]
     with pytest.raises(Unclear, match="lines 202 and 203 both look like column names"):
-        written(tmp_path, [*VISITS, [], NAMES, units, *ROWS], ",")
+        written(tmp_path, [*VISITS, [], NAMES, units, *ROWS], ",", preparation=6)
+
+
+WORDING = ["Your id", "Your sex?", "1. How old\u00a0are you?", "Your weight?", "Has died?"]
+IDS = [f"{{ImportId:QID{n}}}" for n in range(5)]
+UNITS = ["", "", "years", "kg", ""]
+
+
+@pytest.mark.parametrize("above", [[], [["A survey"], []], [*VISITS[:9], []]], ids=len)
+@pytest.mark.parametrize("below", [[UNITS], [WORDING, IDS], [WORDING, UNITS, IDS]], ids=len)
+def test_subheadings_are_left_out_with_a_note(tmp_path, above, below):
+    table = written(tmp_path, [*above, NAMES, *below, *ROWS], ",")
+    assert (list(table.columns), len(table)) == (NAMES, len(ROWS))
+    assert table.lines[0] == len(above) + len(below) + 2
+    assert "headings below the column names are left out" in table.notes[-1]
+    assert table.needed_preparation == 7
+
+
+@pytest.mark.cold
+@pytest.mark.parametrize("separator", [";", "xlsx"])
+def test_a_survey_without_numbers_has_subheadings_too(tmp_path, separator):
+    answers = [["Yes", "No"], ["No", "No"], ["No", "Yes"]] * 9
+    lines = [["Q1", "Q2"], ["Do you smoke?", "Did you fall?"], IDS[:2], *answers]
+    assert len(written(tmp_path, lines, separator)) == len(answers)
+
+
+@pytest.mark.parametrize("preparation", range(1, 7))
+def test_a_stored_job_keeps_subheadings_as_records_and_says_so(tmp_path, preparation):
+    table = written(tmp_path, [NAMES, WORDING, IDS, *ROWS], ",", preparation=preparation)
+    assert len(table) == len(ROWS) + 2
+    assert "read as records (lines 2, 3)" in table.notes[-1]
+
+
+@pytest.mark.parametrize(
+    "first",
+    [
+        ["Sx", "m", "old", "heavy", ""],
+        ["Sx", "other", "unknown", "NA", ""],
+        ["Sx", "x", ">89", "much", ""],
+    ],
+)
+def test_an_odd_first_record_is_no_subheading(tmp_path, first):
+    table = written(tmp_path, [NAMES, first, *ROWS, ["Sy", "f", "", "", ""]], ",")
+    assert len(table) == len(ROWS) + 2
+    assert not table.needed_preparation

@@ -1,0 +1,304 @@
+"""Decides where the records of a text file or a sheet begin (`find_start`).
+
+    Export of 3 May                     a preamble (`preambles`)
+    Q1,Q2                               the header, which has the column names
+    How old are you?,Do you smoke?      a *subheading*: wording, units or ids below the header
+    71,No                               the first record
+
+Stored jobs refer to their columns' names, and count their rows. So each version of the preparation
+keeps its header, and only those from SUBHEADINGS on leave subheadings out.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from gossipd.inputs.columns import NUMBER, is_missing, number
+from gossipd.inputs.missing_words import is_missing_word
+from gossipd.inputs.preparation import SPACED, SUBHEADINGS, WHOLE
+from gossipd.messages import Message
+from learner.data.tables.files.notation import (
+    SHOWN_LINES,
+    LossNote,
+    Unclear,
+    has_spaced_number,
+    in_lines,
+    named,
+    tidy,
+)
+from learner.data.tables.files.preambles import (
+    AMOUNT,
+    LARGE_TABLE_ROWS,
+    are_amounts,
+    find_header,
+    has_numbers,
+    is_inside_table,
+)
+from learner.data.tables.files.quotes import Row
+
+MAX_TITLES = 50  # the number of rows that are tried as the header
+
+
+class SubheadingsNote(LossNote):
+    """Says that subheadings are left out. A job for such a table needs the version SUBHEADINGS."""
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """How a table begins."""
+
+    names: tuple[str, ...]
+    first_record: int  # its index among the rows
+    has_preamble: bool  # titles and comments alone do not count
+    notes: tuple[str, ...]  # tell the owner about the other lines above the records
+
+
+def find_start(rows: Sequence[Row], preparation: int) -> Start:
+    """Find the column names and the first record among rows that are not empty. Raises Unclear."""
+    # The preamble ends where it did before SUBHEADINGS: a header is no subheading of a title.
+    preamble_length = _preamble_length(rows, min(preparation, SPACED))
+    if preamble_length:
+        place, names = _header_from(rows, preamble_length, preparation)
+    else:
+        place, names = _header_below_titles(rows, preparation)
+    notes: list[str] = []
+    if place:
+        line = rows[place].begin
+        notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
+
+    first_record = place + 1
+    if subheadings := _subheadings(rows[first_record:], len(names)):
+        lines = in_lines([row.begin for row in subheadings[:SHOWN_LINES]], len(subheadings))
+        if preparation >= SUBHEADINGS:
+            first_record += len(subheadings)
+            notes.append(SubheadingsNote(f"headings below the column names are left out ({lines})"))
+        else:
+            notes.append(f"further headings seem to be read as records ({lines}): delete them")
+    return Start(names, first_record, bool(preamble_length), tuple(notes))
+
+
+def _subheadings(below: Sequence[Row], width: int) -> list[Row]:
+    """Return the subheadings with which the rows `below` a header begin.
+
+    Such a line shares nothing with the records: it has no number, and no cell that occurs again in
+    its column. It also contradicts several columns, since a record may have one odd cell."""
+    if not below or has_numbers(below[0].cells):
+        return []
+    lines = [_stated_cells(row) for row in below[:LARGE_TABLE_ROWS] if len(row.cells) == width]
+    counts = [Counter(filter(None, cells)) for cells in zip(*lines, strict=True)]
+    candidates = []
+    for row, cells in zip(below, lines, strict=False):
+        is_repeated = any(column[cell] > 1 for column, cell in zip(counts, cells, strict=True))
+        if len(row.cells) != width or is_repeated or any(map(_is_number, cells)):
+            break
+        candidates.append(row)
+    if not candidates:
+        return []
+
+    records = lines[len(candidates) :]
+    is_regular = [_is_regular(cells) for cells in zip(*records, strict=True)]
+    subheadings = []
+    for row, cells in zip(candidates, lines, strict=False):
+        contradictions = [cell for cell in itertools.compress(cells, is_regular) if cell]
+        if len(contradictions) < 2:
+            break
+        subheadings.append(row)
+    return subheadings
+
+
+def _stated_cells(row: Row) -> list[str]:
+    """Return a row's cells, with '' for each missing value."""
+    cells = map(tidy, row.cells)
+    return ["" if is_missing(cell) or is_missing_word(cell) else cell for cell in cells]
+
+
+def _is_number(cell: str) -> bool:
+    return number(cell) is not None or bool(AMOUNT.fullmatch(cell)) or has_spaced_number(cell)
+
+
+def _is_regular(cells: Sequence[str]) -> bool:
+    """Whether a new text would contradict a column: it has amounts, or only repeated values."""
+    counts = Counter(filter(None, cells))
+    return are_amounts(cells) or min(counts.values(), default=0) > 1
+
+
+def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
+    """Return the number of rows in the preamble, or 0 if there is none.
+
+    There are two searches for the header. `find_header` takes the header of the largest table in
+    the rows. The simpler `_header_below_titles` skips only titles and comments. This function also
+    returns 0 if the simpler search should decide.
+    """
+    header = find_header(rows)
+    if header is None or not header.place:
+        return 0
+    with contextlib.suppress(Unclear):
+        place, _ = _header_below_titles(rows, preparation)
+        # `place` is the result of the simpler search. It stands if it is not above the other
+        # header. It also stands if its line begins with #, because stored jobs may have their names
+        # from such a line.
+        if place >= header.place or rows[place].cells[0].startswith("#"):
+            return 0
+        # It stands, too, if the other header is really a row of its table.
+        if is_inside_table(rows, header.place, names_at=place):
+            return 0
+    return header.place
+
+
+def _header_below_titles(rows: Sequence[Row], preparation: int) -> tuple[int, tuple[str, ...]]:
+    """Return the place of the header and the column names, for a table that has only titles and
+    comments above it. Raises Unclear.
+    """
+    # A job with a preparation below version WHOLE may have taken its names from the first line with
+    # #. So try that first, without skipping comments.
+    if preparation < WHOLE:
+        with contextlib.suppress(Unclear):
+            return _header_from(rows, 0, preparation)
+    return _header_from(rows, _comment_count(rows), preparation)
+
+
+def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int, tuple[str, ...]]:
+    """Return the place of the header and the column names. The header is the first row, from the
+    index `first` on, that has a name for most columns. Raises Unclear.
+    """
+    # The table's width is the most common width of the rows.
+    width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
+    for place, row in enumerate(rows[first : first + MAX_TITLES], first):
+        names = [tidy(cell) for cell in row.cells]
+        rows_below = rows[place + 1 :]
+        full_rows = [other.cells for other in rows_below if len(other.cells) == width]
+        # This row has no numbers, and the next row has some.
+        looks_like_header = (
+            not has_numbers(names) and bool(rows_below) and has_numbers(rows_below[0].cells)
+        )
+        if len(names) == width and 2 * sum(map(bool, names)) <= width:
+            continue  # a title with empty cells beside it
+        names = _repaired(names, width, full_rows, looks_like_header=looks_like_header)
+        # A row of another width is skipped as a title. But if it looks like the header of most rows
+        # below it, the widths are the problem, and the owner must know.
+        if len(names) != width:
+            if len(names) > 1 and looks_like_header and len(full_rows) > len(rows_below) / 2:
+                # A message joins its parts with "; ", so this reads "Save it with ; between …".
+                raise Unclear(
+                    Message(
+                        f"line {row.begin} has {len(names)} column names, the rows have {width}"
+                        " cells. Are there decimal commas between commas? Save it with ",
+                        "between the cells",
+                    )
+                )
+            continue
+        names[0] = names[0].removeprefix("#").strip()
+        _check_names(names, row.begin)
+        is_explained = preparation >= SUBHEADINGS and _subheadings(rows_below, width)
+        if not is_explained and _has_second_header(names, full_rows):
+            raise Unclear(
+                Message(
+                    f"lines {row.begin} and {rows_below[0].begin} both look like column names",
+                    "delete one",
+                )
+            )
+        return place, tuple(names)
+    raise Unclear(
+        Message("there is no line with a name for each column", "write one above the rows")
+    )
+
+
+def _repaired(
+    names: list[str], width: int, full_rows: Sequence[Sequence[str]], *, looks_like_header: bool
+) -> list[str]:
+    """Repair a header that is one cell too long or too short; return any other row unchanged.
+    `full_rows` are the rows below it that have the table's `width`.
+    """
+    # It is too long if a separator follows the last name.
+    if len(names) == width + 1 and not names[-1]:
+        return names[:-1]
+    if len(names) == width - 1 and full_rows and looks_like_header:
+        # It is too short if a separator follows the last cell of each data row, or if the first
+        # column has row names, which R writes without a column name.
+        if not any(cells[-1].strip() for cells in full_rows):
+            return [*names, ""]
+        if _are_row_names([cells[0] for cells in full_rows]):
+            return ["", *names]
+    return names
+
+
+def _has_second_header(names: Sequence[str], full_rows: Sequence[Sequence[str]]) -> bool:
+    """Whether the first of the rows below the header `names` is a second line of names, such as a
+    line of units. The sign is that neither line has numbers, while all later rows have some.
+    """
+    if len(full_rows) <= 2 or has_numbers(full_rows[0]):
+        return False
+    number_counts = [sum(has_numbers((cell,)) for cell in cells) for cells in full_rows[1:]]
+    # A number with a space, such as 1 234, also shows that the row is data.
+    next_is_data = any(has_spaced_number(tidy(cell)) for cell in full_rows[0])
+    return all(number_counts) and not has_numbers(names) and not next_is_data
+
+
+def _comment_count(rows: Sequence[Row]) -> int:
+    """Return how many rows to skip as comments, which begin with #.
+
+    The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
+    without # may also follow comments of its own width, as cBioPortal writes them.
+    """
+    # The number of leading rows with #, which is also the index of the first row without #.
+    hash_rows = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
+    if not hash_rows or has_numbers(rows[hash_rows].cells):
+        # If that row has numbers, it is data. Then the header is the first row with # that has the
+        # same width. If there is none, skip nothing.
+        widths = [len(row.cells) for row in rows[: hash_rows + 1]]
+        return widths.index(widths[-1]) if widths[-1] in widths[:-1] else 0
+    # The row has no numbers, so it is either the header or a data row of texts.
+    names = [tidy(cell) for cell in rows[hash_rows].cells]
+    same_width_comments = [n for n in range(hash_rows) if len(rows[n].cells) == len(names)]
+    below = [
+        row.cells for row in rows[hash_rows + 1 :][:MAX_TITLES] if len(row.cells) == len(names)
+    ]
+    # If no comment has its width, it is the header, provided that rows of its width follow.
+    if not same_width_comments or not below:
+        return hash_rows if below else 0
+    # It is a data row if one of its cells is a missing value, or occurs again in its column.
+    columns = [[tidy(cell) for cell in cells] for cells in zip(*below, strict=True)]
+    is_data_row = any(
+        is_missing(name) or is_missing_word(name) or name in cells
+        for name, cells in zip(names, columns, strict=True)
+    )
+    # Otherwise it is the header if several comments have its width, or if the rows below it have
+    # numbers. In all other cases, the first comment of that width is the header.
+    are_names = not is_data_row and (len(same_width_comments) > 1 or any(map(has_numbers, columns)))
+    return hash_rows if are_names else same_width_comments[0]
+
+
+def _are_row_names(cells: Sequence[str]) -> bool:
+    """Return whether a column looks like R's row names: consecutive integers, or distinct texts."""
+    numbers = [cell for cell in cells if cell.isdecimal()]
+    if len(numbers) == len(cells):
+        return all(int(b) == int(a) + 1 for a, b in itertools.pairwise(cells))
+    return not numbers and len(set(cells)) == len(cells)
+
+
+def _check_names(names: Sequence[str], line: int) -> None:
+    """Raise Unclear if the names look like a row of data. Numbers are allowed as names only if they
+    are a year, or a regular series such as wavelengths.
+    """
+    numbers = [name for name in names if NUMBER.fullmatch(name)]
+    values = [float(name) for name in numbers]
+    steps = {round(b - a, 6) for a, b in itertools.pairwise(values)}
+    # A series has equal steps. Two numbers are enough only if they differ by 1.
+    is_series = len(steps) == 1 and (len(values) > 2 or steps == {1.0})
+    is_year = len(values) == 1 and 1900 <= values[0] <= 2100
+    # If all names are numbers, accept only a series that begins with 0, because pandas numbers
+    # unnamed columns in that way.
+    if len(numbers) == len(names):
+        is_series = is_series and len(values) > 2 and values[0] == 0
+        is_year = False
+    if numbers and not is_series and not is_year:
+        raise Unclear(
+            Message(
+                f"line {line} has numbers ({named(numbers, 3)}) where the column names should be",
+                "write a name for each column above the rows",
+            )
+        )
