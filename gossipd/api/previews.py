@@ -29,6 +29,10 @@ class CellDoubt(TypedDict):
     cell: Annotated[str, "the text in the table whose meaning is unclear"]
     value: Annotated[str, "the value that the text may stand for; '' for a missing value"]
     kinds: Annotated[list[str], "the answer matters only if the column has one of these kinds"]
+    topic: NotRequired[
+        Annotated[str, "unit or form, if the cell changes other columns; a unit may get a factor"]
+    ]
+    affects: NotRequired[Annotated[list[str], "the headings of those columns; `kinds` is of them"]]
 
 
 class CellRecoding(TypedDict):

@@ -98,13 +98,15 @@ def with_reading(matching: Matching, flags: Mapping[str, Any]) -> Matching:
 
 
 def with_recodings(
-    matching: Matching, columns: Mapping[str, Any], recodings: Sequence[tuple[str, str, str]]
+    matching: Matching, columns: Sequence[str], recodings: Sequence[tuple[str, str, str]]
 ) -> Matching:
-    """Add the flags --recode to the words that a matching has. Raises SchemaError."""
+    """Add the flags --recode to the words that a matching has. Raises SchemaError.
+
+    `columns` has the job's names, and the table's other headings, such as a column of units."""
     names = {heading: name for name, heading in matching.get("names", {}).items()}
     values = dict(matching.get("values", {}))
     for typed, cell, meaning in recodings:
-        name = names.get(typed) or matched([typed], columns).get(typed)
+        name = names.get(typed) or matched([typed], dict.fromkeys(columns)).get(typed)
         if name is None:
             raise _wrong("--recode", f"the job has no column {typed!r}", suggestion(typed, columns))
         values[name] = words_from([*word_pairs(values.get(name, {})), (meaning, cell)])

@@ -63,7 +63,7 @@ def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Sta
 
     matching = merged(matching_of(proposal), check.with_flags(kept), parts=ALL_PARTS)
     if arguments.recode:
-        matching = with_recodings(matching, job.data.columns, arguments.recode)
+        matching = with_recodings(matching, [*job.data.columns, *proposal.spare], arguments.recode)
         proposal = check.without_settled_spellings(proposal, matching)
     matching = without(confirmed(matching, proposal), check.still_guessed(kept, matching), SEEN)
     before = stored if proposal.keeps_matching else {}

@@ -17,13 +17,15 @@ from gossipd.system import shell
 from gossipd_study.drafts.column_draft import Draft
 from gossipd_study.drafts.measurements import read_numbers
 from gossipd_study.drafts.second_spellings import second_spellings
+from gossipd_study.drafts.table_codes import Codes, shared_questions, single_and_shared, table_codes
 from learner.data.messages import AS_MISSING, chained, with_flags
 from learner.data.tables import suspicions
-from learner.data.tables.files.cells import Cells, number_text
+from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import by_column
+from learner.data.tables.qualifier_doubts import qualifier_doubts
 from learner.data.tables.unread_amounts import amount_question, unread_amounts
-from learner.job.columns import OwnTable
+from learner.job.columns import Column, OwnTable
 
 
 def with_cell_doubts(
@@ -37,23 +39,20 @@ def with_cell_doubts(
         if drafted.column.since:
             dated_parts |= {name, drafted.column.since, drafted.column.censored_at}
 
+    single, _ = single_and_shared(_drafted_codes(drafts, table, own))
     asked = dict(drafts)
     for name, drafted in drafts.items():
         cells = table.columns.get(drafted.heading)
         if cells is None:  # a label of a list, or a status that the table does not have
             continue
         column = drafted.column
-        codes = {}
+        codes = single.get(drafted.heading, {})
         if name in dated_parts or column.kind == "date":
             real_days = own_words.get(drafted.heading, {})
             codes = suspicions.date_codes(cells, is_time=name in dated_parts, explained=real_days)
             asked[name] = _with_codes(drafted, codes, are_numbers=False)
         elif name in time_parts or (column.kind == "number" and column.spread):
             values = read_numbers(cells, column)
-            explained = {number(value) for value in own_words.get(drafted.heading, {})}
-            for code in suspicions.missing_codes(suspicions.known_sample(values)):
-                if code not in explained:
-                    codes[number_text(code)] = int((values == code).sum())
             asked[name] = _with_codes(drafted, codes, are_numbers=True)
             if amounts := unread_amounts(cells, values):
                 question = with_flags(amount_question(drafted.heading, amounts))
@@ -64,15 +63,40 @@ def with_cell_doubts(
                 remedy = _as_missing(drafted.heading, "if that means not measured", "0")
                 why = chained([Message("0 in every row", remedy), drafted.why])
                 asked[name] = replace(drafted, why=why)
-        elif column.kind == "category" and not column.exact:
-            settled = own_words.get(drafted.heading, {})
-            asked[name] = _with_spellings(drafted, cells, {value: value for value in settled})
+        elif column.kind == "category":
+            asked[name] = _with_codes(drafted, codes, are_numbers=True)
+            if not column.exact:
+                settled = {value: value for value in own_words.get(drafted.heading, {})}
+                asked[name] = _with_spellings(asked[name], cells, settled)
         # A usual code tells nothing of a patient, but another rare number may be a real one.
         if any(
             rows < least and number(code) not in suspicions.CODES for code, rows in codes.items()
         ):
             asked[name] = replace(asked[name], quotes_cell=True)
     return asked
+
+
+def table_questions(drafts: Mapping[str, Draft], table: Table, own: OwnTable) -> list[Message]:
+    """Return the questions that concern several columns: about shared codes, and qualifiers."""
+    _, shared = single_and_shared(_drafted_codes(drafts, table, own))
+    columns = {drafted.heading: drafted.column for drafted in drafts.values()}
+    questions = shared_questions(shared)
+    questions += [doubt.question() for doubt in qualifier_doubts(table.columns, columns, own)]
+    return [with_flags(question) for question in questions]
+
+
+def _drafted_codes(drafts: Mapping[str, Draft], table: Table, own: OwnTable) -> Codes:
+    """Find the codes without the draft's scales and values, which the codes have shaped."""
+    time_parts = {
+        drafted.column.censored_at for drafted in drafts.values() if not drafted.column.since
+    }
+    columns = {}
+    for name, drafted in drafts.items():
+        column = drafted.column
+        if column.spread and not column.since:
+            kind = "number" if name in time_parts else column.kind
+            columns[drafted.heading] = Column(kind, column.unit, spread=0.0)
+    return table_codes(table.columns, columns, own)
 
 
 def _with_codes(drafted: Draft, codes: Mapping[str, int], *, are_numbers: bool) -> Draft:

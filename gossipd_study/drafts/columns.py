@@ -27,6 +27,7 @@ from dataclasses import replace
 import numpy
 
 from gossipd.inputs.columns import number, one_line
+from gossipd.inputs.units import is_unit
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
 from gossipd_study.choices import CHECKBOX, CODES, Choices, Plan
@@ -58,6 +59,7 @@ from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
+from learner.data.tables.qualifier_doubts import unit_columns
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MAX_SHOWN_STOPS = 30
@@ -142,6 +144,7 @@ def drafted_columns(
     numbered_dates = by_column(own.date_numbers, table.columns, own)
     _leave_out_dates(drafts, wanted={*kinds, *numbered_dates, *plan.columns})
     _leave_out_bookkeeping(drafts, bookkeeping_columns(cleaned, codebook) - kinds.keys())
+    _take_stated_units(drafts, cleaned, wanted={*choices.kinds, *plan.columns})
     if why_no_pictures:
         _leave_out_pictures(drafts, why_no_pictures)
     leave_out_identifiers(drafts, cleaned, codebook, wanted={*choices.kinds, *numbered_dates})
@@ -265,6 +268,23 @@ def _draft_single_or_multilabel(
             Column("yes/no", predict=True, listed_in=one_line(outcome)), heading=label
         )
     return drafts
+
+
+def _take_stated_units(drafts: dict[str, Draft], table: Table, *, wanted: Collection[str]) -> None:
+    """Replace a column with a single unit by the `unit` of its measurements."""
+    stated: dict[str, str] = {}
+    replaced = set()
+    for heading, measurements, units in unit_columns(table.columns):
+        unit, *other_units = units
+        if measurements and is_unit(unit) and not other_units:
+            replaced.add(heading)
+            stated |= dict.fromkeys(measurements, one_line(unit))
+    for name, drafted in drafts.items():
+        column = drafted.column
+        if drafted.heading in stated and column.kind == "number" and not column.unit:
+            drafts[name] = replace(drafted, column=replace(column, unit=stated[drafted.heading]))
+        elif drafted.heading in replaced and drafted.is_input and drafted.heading not in wanted:
+            drafts[name] = left_out("it only states a unit", drafted.heading)
 
 
 def _leave_out_dates(drafts: dict[str, Draft], *, wanted: Collection[str]) -> None:

@@ -15,8 +15,9 @@ import numpy
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd_study.drafts import plan
+from gossipd_study.drafts.cell_doubts import table_questions
 from gossipd_study.drafts.column_draft import as_toml, job_columns
-from gossipd_study.drafts.columns import drafted_columns
+from gossipd_study.drafts.columns import apply_own_settings, drafted_columns
 from gossipd_study.drafts.design_effect import design_effect
 from gossipd_study.drafts.exchange import weights_for_table
 from gossipd_study.drafts.footers import footer_questions
@@ -65,6 +66,8 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
     if options.trains and (warning := warning_about_words(inputs.names_of_kind("text"))):
         notify(warning)
 
+    cleaned = apply_own_settings(table, options.own)
+    questions = [*table_questions(inputs.drafts, cleaned, options.own), *questions]
     columns = job_columns(inputs.drafts)
     task = tasks_for(columns)[0]  # the default among the tasks that suit the outcomes
     outcomes = [column for column in columns.values() if column.predict]

@@ -12,7 +12,7 @@ from gossipd.inputs.columns import ORIGIN, SHEET_ERROR, days
 from gossipd.inputs.value_labels import with_label
 from gossipd.messages import Message
 from gossipd_study.drafts import meanings
-from gossipd_study.drafts.cell_doubts import with_cell_doubts
+from gossipd_study.drafts.cell_doubts import table_questions, with_cell_doubts
 from gossipd_study.drafts.codebook import codebook_of
 from gossipd_study.drafts.column_draft import Draft
 from gossipd_study.drafts.columns import account_of, apply_own_settings
@@ -22,6 +22,7 @@ from gossipd_study.drafts.measurements import read_numbers
 from gossipd_study.drafts.personal_columns import leave_out_identifiers
 from gossipd_study.drafts.report import Report
 from gossipd_study.drafts.shares import far_shares
+from gossipd_study.drafts.table_codes import Codes, shared_questions, single_and_shared, table_codes
 from learner.data.account import Account
 from learner.data.held_out import digests
 from learner.data.messages import asks_for_setting, suffixed
@@ -31,9 +32,10 @@ from learner.data.tables.files.cells import Numbers, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import as_codes
-from learner.data.tables.matching import fit
-from learner.data.tables.own_codes import unknown_columns, with_job_names
+from learner.data.tables.matching import Fit, fit
+from learner.data.tables.own_codes import as_meant, by_column, unknown_columns, with_job_names
 from learner.data.tables.samples import Samples, samples
+from learner.data.tables.suspicions import code_question
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import in_prose
 from learner.job.reasons import NO_COLUMN
@@ -69,6 +71,7 @@ def describe(table: Table, file_name: str, own: OwnTable | None = None) -> Repor
         report.add_fact(f"{label:{width}}  {drafted.column.kind:8}  {facts}")
     if len(table.columns) > len(shown):
         report.add_fact(f"and {len(table.columns) - len(shown)} more columns")
+    report.add_findings(table_questions(drafts, table, own))
     report.account = account
     return report
 
@@ -142,7 +145,9 @@ def compare(
     report = Report(_title(table, file_name))
     report.add_findings(footer_questions(table))
     own_with_matching = with_job_names(own.for_table(table.columns), columns, table.columns)
+    codes = _codes_by_name(table, columns, own_with_matching)
     fitted = fit(table, columns, own_with_matching, is_strict=is_strict, can_ask=is_strict)
+    _ask_about_codes(fitted, codes)
     fitted.notes += far_shares(fitted)
     if fitted.problems:
         report.fits = False
@@ -165,6 +170,33 @@ def compare(
     if other_losses is not None:
         report.account.losses += other_losses.losses
     return report
+
+
+def _codes_by_name(table: Table, columns: Mapping[str, Column], own: OwnTable) -> Codes:
+    """Return the table's codes by the job's names. A computed time has its own question."""
+    read_as_written = {
+        name: name
+        for name, column in columns.items()
+        if not (column.since or column.censored_at or name in own.unmeasured)
+    }
+    names = by_column(read_as_written, table.columns, own)
+    by_heading = {heading: columns[name] for heading, name in names.items()}
+    codes = table_codes(as_meant(table.columns, own), by_heading, own)
+    return {names[heading]: rows_by_code for heading, rows_by_code in codes.items()}
+
+
+def _ask_about_codes(fitted: Fit, codes: Codes) -> None:
+    """Replace the notes on single columns' codes by the questions about the whole table."""
+    single, shared = single_and_shared(codes)
+    fitted.notes = [
+        note for note in fitted.notes if not (note.asks_about_codes and note.column in codes)
+    ]
+    refused = {problem.column for problem in fitted.problems}  # a problem has its own question
+    for name, rows_by_code in single.items():
+        if name not in refused:
+            fitted.note(name, code_question(name, rows_by_code, are_numbers=True))
+    for question in shared_questions(shared):
+        fitted.note("", question)
 
 
 def _add_problems(report: Report, problems: Sequence[Problem], own: OwnTable) -> None:

@@ -23,17 +23,25 @@ from gossipd.inputs import columns as rules
 from gossipd.printable import printable
 from gossipd_study.drafts.second_spellings import second_spellings
 from gossipd_study.drafts.shares import far_shares
+from gossipd_study.drafts.table_codes import table_codes
 from gossipd_study.statistics.computation import Computation, Group, gather_texts
 from gossipd_study.statistics.site_table import SiteTable
 from learner.data.tables import groups, suspicions
-from learner.data.tables.files.cells import Cells, Mask, number_text
+from learner.data.tables.files.cells import Cells, Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import missing
-from learner.data.tables.own_codes import by_column, in_jobs_words, rows_with_codes, with_job_names
+from learner.data.tables.own_codes import (
+    by_column,
+    in_jobs_words,
+    qualifier_answers,
+    rows_with_codes,
+    with_job_names,
+)
+from learner.data.tables.qualifiers import checkboxes_of, measurements_of
 from learner.data.tables.stored_matching import outdated
 from learner.data.tables.unnamed_ids import unnamed_ids
-from learner.job.columns import ALL_COLUMNS
-from learner.job.own_words import word_pairs
+from learner.job.columns import ALL_COLUMNS, OwnTable
+from learner.job.own_words import BOXES_UNKNOWN, word_pairs
 from learner.job.proposal import unconfirmed, without
 
 # Overflow rule: further notes of a kind are counted, and longer texts are cut.
@@ -49,6 +57,8 @@ FAR_SHARES = "the values' shares are far from the founder's, so the patients or 
 FAR_NUMBERS = "the numbers are far from the founder's; the site has confirmed their unit"
 TWO_SPELLINGS = "what may be two spellings of one value counts as two values"
 DATE_CODES = "possible codes for missing dates count as dates"
+OTHER_UNITS = "numbers in another unit are not converted"
+UNFILLED = "the boxes of forms that may not have been filled in count as no"
 NOT_MEASURED = "there are no values"
 
 
@@ -88,6 +98,11 @@ class _Reader:
         own = replace(table.own, matching=matching).for_table(written.columns)
         self._own = with_job_names(own, table.fitted.columns, written.columns)
         self._missing_codes = by_column(self._own.missing, written.columns, self._own)
+        self._names = {heading: name for name, heading in table.headings.items()}
+        self._codes = table_codes(
+            table.cells, by_column(table.fitted.columns, table.cells, own), self._own
+        )
+        self._qualified = _changed_by_qualifiers(list(written.columns), self._own)
 
     def _are_enough(self, rows: Mask) -> bool:
         return len(np.unique(self._table.patients[rows])) >= self._least_records
@@ -112,6 +127,12 @@ class _Reader:
             for name in unconfirmed(table.own.matching):
                 if name in table.headings:
                     yield SiteNote(name, UNCONFIRMED)
+        open_doubts = (
+            SiteNote(self._names.get(heading, heading), OTHER_UNITS if doubt.unit else UNFILLED)
+            for doubt in fitted.qualifier_doubts
+            for heading in doubt.qualified
+        )
+        yield from dict.fromkeys(open_doubts)
         for note in far_shares(fitted):
             is_known = ~np.isnan(fitted.values[note.column])
             cells = table.cells.get(table.headings.get(note.column, ""))
@@ -143,14 +164,8 @@ class _Reader:
         bounds = {text: rows for text, rows in bounds.items() if np.isfinite(values[rows]).any()}
         if bounds and name not in self._own.values:
             yield f"bounds{self._examples(bounds)} count as exact numbers"
-        as_written = values if cells.numbers is None else cells.numbers
-        if own_words:
-            as_written = in_jobs_words(cells, own_words).converted(rules.number)
-        explained = {rules.number(value) for value in own_words}
-        suspects = suspicions.missing_codes(suspicions.known_sample(as_written), column)
-        codes = [code for code in suspects if code not in explained]
-        if codes:
-            examples = self._examples({number_text(code): as_written == code for code in codes})
+        if codes := self._codes.get(self._table.headings[name]):
+            examples = self._examples({code: _rows_with(cells, code) for code in codes})
             yield f"possible codes for missing values{examples} count as measurements"
         is_far = suspicions.other_unit(suspicions.known_sample(values), column)
         if is_far and not column.predict and self._are_enough(~np.isnan(values)):
@@ -175,6 +190,8 @@ class _Reader:
                 yield ", ".join(f"“{word}” is {value}" for value, word in words)
             else:
                 yield "values are recoded"
+        if heading in self._qualified:
+            yield self._qualified[heading]
         if own.factors.get(name, 1) != 1:
             yield f"multiplied by {own.factors[name]:g}"
         written = self._table.written.columns[heading]
@@ -182,6 +199,21 @@ class _Reader:
         rows_by_code = {str(code): _rows_with(written, str(code)) for code in codes}
         if any(rows.any() for rows in rows_by_code.values()):
             yield f"codes{self._examples(rows_by_code)} count as missing"
+
+
+def _changed_by_qualifiers(headings: list[str], own: OwnTable) -> dict[str, str]:
+    """Say by heading what the owner's answers about qualifiers change."""
+    changes: dict[str, str] = {}
+    for qualifier, _, meaning in qualifier_answers(headings, own):
+        if meaning == BOXES_UNKNOWN:
+            changes |= dict.fromkeys(
+                checkboxes_of(qualifier, headings), "missing in unfilled forms"
+            )
+        else:
+            changes |= dict.fromkeys(
+                measurements_of(qualifier, headings), "other units are converted"
+            )
+    return changes
 
 
 def _rows_with(cells: Cells, word: str) -> Mask:

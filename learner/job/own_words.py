@@ -5,12 +5,18 @@ The job lists the values of a column, such as "female" and "male". An owner's ta
 *words* for them. The entry maps each value of the job to one word, or to a list of words:
 {"female": "F", "male": ["M", "man"]}. A cell with the job's own spelling needs no entry. In a
 numeric column, {"91": "300"} means that 300 in the table is read as 91.
+
+Two meanings change other columns of the row (`learner.data.tables.qualifiers`):
+{"18 x mg/dL": "mmol/L"} in a column of units, and {"boxes unknown": "0"} in a form's status.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from gossipd.inputs.columns import number
+
+BOXES_UNKNOWN = "boxes unknown"
 OwnWords = Mapping[str, str | float | Sequence[str | float]]
 
 
@@ -40,3 +46,15 @@ def words_from(pairs: Iterable[tuple[str, str]]) -> dict[str, str | list[str]]:
 def in_prose(words: OwnWords) -> list[str]:
     """Return phrases such as 'your M is male'."""
     return [f"your {word} is {value}" for value, word in word_pairs(words)]
+
+
+def multiple_text(factor: str, unit: str) -> str:
+    """Write what one unit is in another: '18 x mg/dL'."""
+    return f"{factor} x {unit}"
+
+
+def multiple_in(meaning: str) -> tuple[float, str] | None:
+    """Undo `multiple_text`; None for any other text, or a factor that is not positive."""
+    text, _, unit = meaning.partition(" x ")
+    factor = number(text)
+    return (factor, unit) if unit and factor is not None and factor > 0 else None

@@ -8,7 +8,7 @@ owner's cells have, such as "F". They are compared as `folded` text, which ignor
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
 
@@ -34,19 +34,23 @@ class Doubt:
 
 
 def doubts_about(
-    heading: str, cells: Cells, column: Column | None, own_words: OwnWords
+    heading: str,
+    cells: Cells,
+    column: Column | None,
+    own_words: OwnWords,
+    codes: Iterable[str] = (),
 ) -> list[Doubt]:
     """Return the open questions about a column of the owner.
 
     `column` is the job's, or None before there is a job. `own_words` has the owner's word for each
-    value that is matched already."""
+    value that is matched already. `codes` are those that the whole table suggests."""
     # The texts that need no question, with their values: {"female": "female", "f": "female"}.
     values = column.values if column else own_words.keys()
     settled = {folded(value): value for value in values}
     for value, word in word_pairs(own_words):
         settled[folded(word)] = value
 
-    doubts = list(_missing_code_doubts(heading, cells, column))
+    doubts = list(_missing_code_doubts(heading, cells, column, codes))
     doubts += _date_doubts(cells, is_time=column is not None and column.kind != "date")
     doubts += _spelling_doubts(cells, settled, has_job=column is not None)
     doubts = [doubt for doubt in doubts if folded(doubt.cell) not in settled]
@@ -58,7 +62,9 @@ def doubts_about(
     return [doubt for doubt in doubts if kinds.intersection(doubt.kinds)]
 
 
-def _missing_code_doubts(heading: str, cells: Cells, column: Column | None) -> Iterator[Doubt]:
+def _missing_code_doubts(
+    heading: str, cells: Cells, column: Column | None, codes: Iterable[str]
+) -> Iterator[Doubt]:
     """Ask about numbers, such as 999, that lie apart from the others, and about '90+'."""
     values = cells.numbers
     if values is None:
@@ -73,7 +79,7 @@ def _missing_code_doubts(heading: str, cells: Cells, column: Column | None) -> I
             yield Doubt(question, cell=text, value="", kinds=("number",))
     if column is None or column.kind != "number":
         column = Column(spread=0.0)  # there is no scale to compare with
-    for code in missing_codes(known, column):
+    for code in sorted({*missing_codes(known, column), *map(float, codes)}):
         text = number_text(code)
         count = int((values == code).sum())
         rows = counted(count, "row")

@@ -22,6 +22,7 @@ from gossipd.inputs.preparation import NEWEST
 from gossipd.inputs.proposal import Match, Proposal
 from gossipd.inputs.units import unit_in
 from gossipd.messages import Message
+from gossipd.quantities import counted
 from gossipd_study.choices import CODES
 from gossipd_study.drafts.answers import draft_for, parse_job
 from gossipd_study.drafts.codebook import listed_values
@@ -38,13 +39,17 @@ from gossipd_study.drafts.proposals.match_view import (
     matching_view,
     page_texts,
 )
+from gossipd_study.drafts.table_codes import table_codes
 from gossipd_study.questions import ShowData, ShowDraft, Shown
 from learner.data.disk import folders
+from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
+from learner.data.tables.qualifier_doubts import QualifierDoubt, qualifier_doubts
 from learner.data.tables.source import opened
 from learner.data.tables.stored_matching import outdated
 from learner.job.columns import ALL_COLUMNS, Column, OwnTable, read
+from learner.job.own_words import BOXES_UNKNOWN
 from learner.job.proposal import (
     BRIGHTNESS,
     confirmed,
@@ -155,16 +160,50 @@ def _doubt_views(
 
     `headings` maps the job's name of each column to check to its heading in the table."""
     cells = as_meant(table.columns, own)
+    without_job = Column(spread=0.0)
+    by_heading = {heading: columns.get(name, without_job) for name, heading in headings.items()}
+    codes = table_codes(cells, by_heading, own)
     views = []
     for name, heading in headings.items():
         if heading not in cells:
             continue
         own_words = own.values.get(name, {})
-        for doubt in doubts_about(heading, cells[heading], columns.get(name), own_words):
+        for doubt in doubts_about(
+            heading, cells[heading], columns.get(name), own_words, codes.get(heading, ())
+        ):
             views.append(
                 {"id": f"{heading}={doubt.cell}", "name": name, "heading": heading, **asdict(doubt)}
             )
+    names = {heading: name for name, heading in headings.items()}
+    for qualifier in qualifier_doubts(cells, by_heading, own):
+        views.append(
+            _qualifier_view(qualifier, names.get(qualifier.heading, one_line(qualifier.heading)))
+        )
     return views
+
+
+def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
+    columns = named(doubt.qualified)
+    rows = counted(doubt.rows, "row")
+    if doubt.unit:
+        question = (
+            f"{columns} has the unit “{doubt.cell}” in {rows}. Is that the same as “{doubt.unit}”?"
+        )
+    else:
+        question = (
+            f"In {rows}, this form is incomplete and has no tick. Are {columns} unknown there?"
+        )
+    return {
+        "id": f"{doubt.heading}={doubt.cell}",
+        "name": name,
+        "heading": doubt.heading,
+        "question": question,
+        "cell": doubt.cell,
+        "value": doubt.unit or BOXES_UNKNOWN,
+        "kinds": ["number"] if doubt.unit else ["yes/no", "category", "number"],
+        "topic": "unit" if doubt.unit else "form",
+        "affects": list(doubt.qualified),
+    }
 
 
 def _settings_still_valid(own: OwnTable, table: Table, columns: Mapping[str, Column]) -> View:

@@ -24,7 +24,8 @@ import { entry } from "./records.js";
  * @property {object} [reading]
  * @property {Record<string, boolean | string>} [answers]
  *
- * @typedef {{id: string, name: string, heading: string, cell: string, value: string}} Doubt
+ * @typedef {{id: string, name: string, heading: string, cell: string, value: string,
+ *   topic?: string}} Doubt
  * @typedef {{value: string, yours: string}} Value
  * @typedef {{name: string, heading: string, problems: string[], values: Value[]}} Column
  *
@@ -110,19 +111,20 @@ export class Matching {
 
   /**
    * @param {Doubt} doubt
-   * @param {boolean | string} answer Yes, no, or the number for which a code stands.
+   * @param {boolean | string} answer Yes, no, the number for which a code stands, or a factor.
    */
-  settle({ id, name, heading, cell, value }, answer) {
+  settle({ id, name, heading, cell, value, topic }, answer) {
     const { dismissed, missing, values } = this.settings;
     if (answer === false) {
       dismissed.push(id);
     } else if (answer === true && !value) {
       missing[heading] = [...(entry(missing, heading) ?? []), cell];
     } else {
-      const meaning = answer === true ? value : withPoint(answer.trim());
+      let meaning = answer === true ? value : withPoint(answer.trim());
       if (answer !== true && !(meaning && Number.isFinite(Number(meaning)))) {
         throw new Error(`Enter the number for which ${cell} stands, such as 91 or 0.5.`);
       }
+      if (answer !== true && topic === "unit") meaning = `${meaning} x ${value}`;
       const matched = (this.column(name)?.values ?? []).filter(({ yours }) => yours);
       /** @type {Record<string, string | string[]>} */
       const words = Object.fromEntries(matched.map((pair) => [pair.value, pair.yours]));

@@ -13,7 +13,7 @@ from dataclasses import replace
 from gossipd.api.previews import CellDoubt, CellRecoding
 from gossipd.inputs.columns import NUMBER
 from gossipd_study.page.steps.state import Chosen, State
-from learner.job.own_words import word_pairs, words_from
+from learner.job.own_words import multiple_text, word_pairs, words_from
 
 MAY_BE_THOUSANDS = re.compile(r"[+-]?[1-9]\d{0,2},\d{3}")
 
@@ -33,7 +33,14 @@ def unanswered(state: State) -> list[CellDoubt]:
         if state.form.since:
             dates = (state.form.time, state.form.since, state.form.censored_at)
             kinds.update(dict.fromkeys(dates, "date"))
-    return [doubt for doubt in doubts if kinds.get(doubt["heading"]) in doubt["kinds"]]
+    return [
+        doubt
+        for doubt in doubts
+        if any(
+            kinds.get(heading) in doubt["kinds"]
+            for heading in doubt.get("affects", [doubt["heading"]])
+        )
+    ]
 
 
 def answered(chosen: Chosen, answers: Mapping[str, object]) -> Chosen:
@@ -51,7 +58,13 @@ def answered(chosen: Chosen, answers: Mapping[str, object]) -> Chosen:
             continue
         if isinstance(answer, str):
             meaning = _typed_number(doubt, answer, chosen.given.get("decimal", ""))
-        elif list(doubt["kinds"]) == ["number"]:  # such as 90+, which cannot stand for itself
+            if doubt.get("topic") == "unit":
+                if float(meaning) <= 0:
+                    raise ValueError("Enter a factor above 0.")
+                meaning = multiple_text(meaning, doubt["value"])
+        elif (
+            list(doubt["kinds"]) == ["number"] and not doubt["value"]
+        ):  # 90+ cannot stand for itself
             raise ValueError(f"Enter the number for which {doubt['cell']} stands.")
         else:
             meaning = doubt["value"] if answer else doubt["cell"]
@@ -80,7 +93,7 @@ def recodings(chosen: Chosen) -> list[CellRecoding]:
     columns = {column["name"]: column for column in (chosen.match or {}).get("columns", ())}
     listed: list[CellRecoding] = []
     for name, words in chosen.given.get("values", {}).items():
-        if chosen.match and name not in columns:
+        if chosen.match and name not in columns and name not in chosen.file["headings"]:
             continue
         column = columns.get(name, {"heading": name, "values": ()})
         shown = {(entry["value"], entry["yours"]) for entry in column["values"]}

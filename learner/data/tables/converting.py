@@ -76,6 +76,8 @@ class Note:
     message: Message
     # Whether the message says in which lines the cells are.
     names_lines: bool = field(default=False, kw_only=True)
+    # Whether it asks about numbers that may be codes for missing values.
+    asks_about_codes: bool = field(default=False, kw_only=True)
 
     def with_column(self) -> Message:
         """Return the message with the column's name before it."""
@@ -511,7 +513,7 @@ class Conversion:
             self._refuse_far_numbers(known, ratio_text, code_question)
         # If step 3 has found a problem, that comes first, and may include the question already.
         if code_question and len(self.problems) == earlier_problem_count:
-            self.notes.append(Note(self.name, code_question))
+            self.notes.append(Note(self.name, code_question, asks_about_codes=True))
         return values if factor is None else values * factor
 
     def _with_spaced_numbers(

@@ -47,7 +47,13 @@ from learner.data.tables.files.cells import Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.matched_columns import read_column, read_group, read_time
-from learner.data.tables.own_codes import as_meant, unknown_columns, with_job_names
+from learner.data.tables.own_codes import (
+    as_meant,
+    unknown_columns,
+    with_job_names,
+    without_qualifier_answers,
+)
+from learner.data.tables.qualifier_doubts import qualifier_doubts
 from learner.data.tables.stored_matching import outdated
 from learner.data.tables.table_fit import Fit
 from learner.job import reasons
@@ -103,6 +109,11 @@ def fit(
     for name, message in fill_checkboxes(table, columns, pairs).items():
         fitted.note(name, message)
     table.columns = as_meant(table.columns, own)
+    by_heading = {heading: columns[name] for name, heading in pairs.items()}
+    fitted.qualifier_doubts = qualifier_doubts(table.columns, by_heading, own)
+    for doubt in fitted.qualifier_doubts:
+        fitted.note("", doubt.question())
+    own = without_qualifier_answers(own)
     losses.count_reading(fitted.account, table)
     # `time` names the column with the time to an event, or is ''. That time may be computed from up
     # to three columns, whose cells `times` keeps.

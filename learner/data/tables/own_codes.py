@@ -20,13 +20,14 @@ from typing import Any
 
 import numpy
 
-from gossipd.inputs.columns import ORIGIN, folded, matched, number
+from gossipd.inputs.columns import LIMITS, ORIGIN, folded, matched, number
 from gossipd.inputs.missing_words import is_missing_word
 from gossipd.messages import Message
-from learner.data.tables.files.cells import Cells, Mask, Numbers, of_places
+from learner.data.tables import qualifiers
+from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text, of_places
 from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
-from learner.job.own_words import OwnWords, word_pairs
+from learner.job.own_words import OwnWords, multiple_in, word_pairs
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
 # Cells that usually mean a missing value, but may also mean a finding: no complication, or a
@@ -69,8 +70,8 @@ def unknown_columns(names: Iterable[str], own: OwnTable) -> list[Message]:
 
 
 def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
-    """Return the columns with the owner's codes for missing values emptied, and with day numbers
-    turned into dates.
+    """Return the columns with the owner's codes for missing values emptied, with day numbers
+    turned into dates, and with the answers about `qualifiers` applied.
     """
     rewritten = dict(columns)
     codes = by_column(own.missing, columns, own)
@@ -81,7 +82,65 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
             rewritten[name] = _emptied(cells, rows)
     for name, convention in by_column(own.date_numbers, columns, own).items():
         rewritten[name] = _dated(rewritten[name], convention)
+    for heading, cell, meaning in qualifier_answers(columns, own):
+        if multiple := multiple_in(meaning):
+            _convert_unit(rewritten, heading, cell, *multiple)
+        else:
+            rows = qualifiers.unfilled_rows(rewritten, heading, cell)
+            for box in qualifiers.checkboxes_of(heading, list(columns)):
+                rewritten[box] = _emptied(rewritten[box], rows)
     return rewritten
+
+
+def qualifier_answers(headings: Iterable[str], own: OwnTable) -> list[tuple[str, str, str]]:
+    """Return the recodings that change other columns, as (heading, cell, meaning)."""
+    return [
+        (heading, cell, meaning)
+        for heading, words in by_column(own.values, headings, own).items()
+        for meaning, cell in word_pairs(words)
+        if qualifiers.changes_others(heading, cell, meaning)
+    ]
+
+
+def without_qualifier_answers(own: OwnTable) -> OwnTable:
+    """Drop the recodings that `as_meant` has applied. They are no values of the job."""
+    values = dict(own.values)
+    for name, words in own.values.items():
+        heading = own.names.get(name, name)
+        for meaning, cell in word_pairs(words):
+            if qualifiers.changes_others(heading, cell, meaning):
+                values[name] = {key: word for key, word in values[name].items() if key != meaning}
+    return replace(own, values=values)
+
+
+def _convert_unit(
+    columns: dict[str, Cells], heading: str, cell: str, factor: float, unit: str
+) -> None:
+    """Give the new `unit` to the rows that have `cell` in a column of units, in place."""
+    units = columns[heading]
+    rows = rows_with_codes(units, {folded(cell)})
+    for measurement in qualifiers.measurements_of(heading, list(columns)):
+        columns[measurement] = _multiplied(columns[measurement], rows, factor)
+    if units.numbers is not None and (code := number(unit)) is not None:
+        columns[heading] = Cells(numpy.where(rows, code, units.numbers))
+    else:
+        columns[heading] = in_jobs_words(units, {unit: cell})
+
+
+def _multiplied(cells: Cells, rows: Mask, factor: float) -> Cells:
+    """Multiply the numbers of these rows. A bound such as <2 stays a bound."""
+    if cells.numbers is not None:
+        return Cells(numpy.where(rows, cells.numbers * factor, cells.numbers))
+    assert cells.places is not None
+    products = []
+    for text in cells.texts:
+        if (value := number(text)) is None:
+            products.append(text)
+        else:
+            bound = text.removesuffix(text.lstrip(f"{LIMITS}="))
+            products.append(bound + number_text(value * factor))
+    places = numpy.where(rows, cells.places + len(cells.texts), cells.places)
+    return of_places([*cells.texts, *products], places)
 
 
 def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:

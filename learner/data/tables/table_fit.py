@@ -13,6 +13,7 @@ from learner.data.held_out.digests import Digests
 from learner.data.tables import losses
 from learner.data.tables.converting import Note, Problem
 from learner.data.tables.files.cells import Cells, Mask, Numbers
+from learner.data.tables.qualifier_doubts import QualifierDoubt
 from learner.job.columns import Column
 
 
@@ -42,6 +43,7 @@ class Fit:
     # Questions about cells such as "90+", which state an amount but are no number. Until the owner
     # answers, these cells are read as before.
     questions: list[Problem] = field(default_factory=list)
+    qualifier_doubts: list[QualifierDoubt] = field(default_factory=list)  # each has a note too
     emptied: list[str] = field(default_factory=list)  # inputs that have values only in dropped rows
 
     def note(self, column: str, message: Message | str) -> None:

@@ -281,6 +281,33 @@ async def test_a_founder_answers_all_doubts_about_the_columns_in_use(peers):
         assert own.matchings["hearts"]["values"] == {"sex": {"female": "F"}}
 
 
+async def test_a_founder_answers_for_shared_codes_units_and_forms(peers):
+    names, *rows = ward().splitlines()
+    lines = [f"{names},walks,weight,weight_unit,pain___1,pain_complete"]
+    for n, row in enumerate([*rows, *["-1,male,250,no"] * 6]):
+        weight = f"{60 + n % 23},kg" if n % 5 else f"{120 + 2 * (n % 23)},lb"
+        lines.append(f"{row},{n % 7 - 1},{weight},{n // 3 % 2},{2 if n % 11 else 0}")
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, "\n".join(lines))
+        state = await a.call("steps.draft", form=STUDY)
+        answers = {
+            "age=-1": True,
+            "walks=-1": False,
+            "weight_unit=lb": "0,5",
+            "pain_complete=0": True,
+        }
+        assert [doubt["id"] for doubt in state["doubts"]] == list(answers)
+        assert await field(a, "steps.match", answers={"weight_unit=lb": "0"}) == "doubts"
+        await a.call("steps.match", answers=answers)
+        await a.call("steps.submit")
+        weight = a.job.posted.job.data.columns["weight"]
+        assert (weight["unit"], weight["spread"] < 10) == ("kg", True)
+        values = a.node.config.data.matchings["hearts"]["values"]
+        assert values["weight_unit"] == {"0.5 x kg": "lb"}
+        assert values["pain_complete"] == {"boxes unknown": "0"}
+
+
 async def test_an_owner_says_what_a_code_and_a_third_spelling_stand_for(peers):
     async with peers(certified=True) as start:
         a = await start("a")

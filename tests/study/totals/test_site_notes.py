@@ -89,3 +89,17 @@ def test_a_cell_that_stands_for_itself_is_no_recoding(tmp_path):
     own = OwnTable(values={"age": {"84": "84"}, "sex": {"female": "w", "male": "male"}})
     table = SiteTable.read(Job(data=Data(columns=columns)), str(tmp_path / "a.csv"), own)
     assert [note.text for note in notes_on(table, 10)] == ["“w” is female"]
+
+
+@pytest.mark.parametrize("words", [{}, {"0.45 x kg": "lb"}])
+def test_a_second_unit_stays_with_the_result(tmp_path, words):
+    rows = [f"{60 + row % 45},{'kg' if row % 5 else 'lb'},no" for row in range(99)]
+    (tmp_path / "a.csv").write_text("\n".join(["weight,unit,died", *rows]))
+    columns = {
+        "weight": {"kind": "number", "typical": 80, "spread": 20},
+        "died": {"kind": "yes/no", "predict": True},
+    }
+    own = OwnTable(values={"unit": words})
+    table = SiteTable.read(Job(data=Data(columns=columns)), str(tmp_path / "a.csv"), own)
+    (note,) = notes_on(table, 10)
+    assert (note.column, note.is_doubt) == ("weight", not words)

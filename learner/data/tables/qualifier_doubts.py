@@ -1,0 +1,151 @@
+"""Asks an owner about the cells of `qualifiers`: a second unit, or the status of an unfilled form.
+
+The answer recodes that cell, and `own_codes.as_meant` applies it. Until then nothing is converted.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+import numpy
+
+from gossipd.inputs.columns import UNSEEN, folded, is_missing, number, one_line, plain
+from gossipd.inputs.missing_words import is_missing_word
+from gossipd.inputs.units import is_unit, unit_in
+from gossipd.messages import Message
+from gossipd.system import shell
+from learner.data.messages import FlagAnswer
+from learner.data.tables import qualifiers
+from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.notation import named
+from learner.data.tables.own_codes import by_column
+from learner.data.tables.suspicions import are_answers, known_sample
+from learner.job.columns import Column, OwnTable
+from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
+from learner.schema import toml_value
+
+
+@dataclass(frozen=True, slots=True)
+class QualifierDoubt:
+    """An open question about one cell of a qualifier."""
+
+    heading: str
+    cell: str
+    rows: int
+    qualified: tuple[str, ...]  # the headings of the columns that the answer changes
+    unit: str = ""  # the unit that they should have; '' for a form
+
+    @property
+    def finding(self) -> str:
+        """What is in doubt. It has no count, so that all parts of a long file say the same."""
+        columns = named(self.qualified)
+        if self.unit:
+            return f"{columns} has numbers in the unit {self.cell}, which count as {self.unit}"
+        return f"the boxes {columns} count as no also in incomplete forms without any tick"
+
+    def question(self) -> Message:
+        """Return the finding with the ways to answer."""
+        if self.unit:
+            change = self._answer("to convert them", multiple_text("FACTOR", self.unit))
+        else:
+            change = self._answer("if these were not filled in", BOXES_UNKNOWN)
+        keep = self._answer("to keep them", self.cell)
+        return Message(f"{one_line(self.heading)}: {self.finding}", change, keep)
+
+    def _answer(self, purpose: str, meaning: str) -> FlagAnswer:
+        name = one_line(self.heading)
+        setting = f"{toml_value(name)} = {toml_value({meaning: self.cell})}"
+        flag = shell.join(["--recode", f"{name}:{self.cell}={meaning}"])
+        return FlagAnswer(
+            f"{purpose}, write under [data.values]: {setting}",
+            page="",
+            flags=f"{purpose}, give {flag}",
+        )
+
+
+def qualifier_doubts(
+    cells: Mapping[str, Cells], columns: Mapping[str, Column], own: OwnTable
+) -> list[QualifierDoubt]:
+    """Return the open questions about a job's `columns`, which are keyed by their headings.
+
+    `cells` is the whole table, `as_meant`. The job need not have the qualifiers themselves."""
+    used = {heading: column for heading, column in columns.items() if column.kind not in UNSEEN}
+    doubts = [*_unit_doubts(cells, used, own), *_form_doubts(cells, used)]
+    answers = by_column(own.values, {doubt.heading for doubt in doubts}, own)
+    return [doubt for doubt in doubts if not _is_kept(doubt, answers.get(doubt.heading, {}))]
+
+
+def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
+    """Whether the owner has said that the cell changes nothing. A mistyped answer does not."""
+    meanings = {
+        folded(value) for value, word in word_pairs(words) if folded(word) == folded(doubt.cell)
+    }
+    return not meanings.isdisjoint({folded(doubt.cell), folded(doubt.unit)})
+
+
+def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], dict[str, int]]]:
+    """Yield each column of units: its heading, its measurements, and the rows of each unit."""
+    headings = list(cells)
+    for heading, column in cells.items():
+        if _has_units(heading, column, headings) and (units := _count_units(column)):
+            measurements = qualifiers.measurements_of(heading, headings)
+            yield heading, [other for other in measurements if _is_measured(cells[other])], units
+
+
+def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
+    if cells.numbers is not None:
+        # Codes, as in REDCap's raw export. But alcohol_units is a count, and unit is a ward.
+        is_named = plain(heading).endswith("unit") and plain(heading) != "unit"
+        if not is_named or not qualifiers.named_measurements(heading, headings):
+            return False
+        return are_answers(numpy.unique(known_sample(cells.numbers)).tolist())
+    if qualifiers.UNIT_HEADING.fullmatch(plain(heading)):
+        is_named = bool(qualifiers.named_measurements(heading, headings))
+        # Wards are called A and B, which are units too.
+        return any(is_unit(text) and (is_named or len(text) > 1) for text in cells.texts)
+    return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
+
+
+def _count_units(cells: Cells) -> dict[str, int]:
+    """Count the rows of each unit, under its most frequent spelling."""
+    spellings: dict[str, str] = {}
+    units: dict[str, int] = {}
+    for text, rows in sorted(cells.counts.items(), key=lambda pair: -pair[1]):
+        if not is_missing(text) and not is_missing_word(text):
+            unit = spellings.setdefault(folded(text), text)
+            units[unit] = units.get(unit, 0) + rows
+    return units
+
+
+def _is_measured(cells: Cells) -> bool:
+    return cells.numbers is not None or any(number(text) is not None for text in cells.texts)
+
+
+def _unit_doubts(
+    cells: Mapping[str, Cells], used: Mapping[str, Column], own: OwnTable
+) -> Iterator[QualifierDoubt]:
+    for heading, measurements, units in unit_columns(cells):
+        qualified = tuple(
+            name for name in measurements if name in used and used[name].kind == "number"
+        )
+        if not qualified:
+            continue
+        wanted = max(units, key=units.__getitem__)
+        # With a factor for the whole column, it is enough that the rows agree with each other.
+        if number(wanted) is None and not by_column(own.factors, qualified, own):
+            wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
+        for unit, rows in units.items():
+            if folded(unit) != folded(wanted):
+                yield QualifierDoubt(heading, unit, rows, qualified, wanted)
+
+
+def _form_doubts(
+    cells: Mapping[str, Cells], used: Mapping[str, Column]
+) -> Iterator[QualifierDoubt]:
+    headings = list(cells)
+    for status in filter(qualifiers.FORM_STATUS.fullmatch, headings):
+        boxes = tuple(box for box in qualifiers.checkboxes_of(status, headings) if box in used)
+        cell = "Incomplete" if "Incomplete" in cells[status].texts else "0"
+        if boxes and (rows := int(qualifiers.unfilled_rows(cells, status, cell).sum())):
+            yield QualifierDoubt(status, cell, rows, boxes)

@@ -1,0 +1,84 @@
+"""Finds the columns whose meaning depends on a *qualifier*: another column of the same row.
+
+    glucose,glucose_unit,pain___1,pain___2,symptoms_complete
+    7.0,mmol/L,0,0,0
+
+A column of units qualifies a measurement. The status of a REDCap form qualifies its checkboxes,
+which are exported as 0 also if the form was never filled in.
+
+Only the headings decide which columns are meant, so that all parts of a long file agree. Owners'
+stored answers (`own_words`) rely on these rules, so they must not change.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+
+import numpy
+
+from gossipd.inputs.columns import plain, yes_or_no
+from gossipd.inputs.units import is_unit
+from learner.data.tables.files.cells import Cells, Mask
+from learner.job.own_words import BOXES_UNKNOWN, multiple_in
+
+# These two are for `plain` headings. The last forms are CDISC's LBORRESU and LBSTRESU.
+UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
+UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
+VALUE_ENDING = "(value|val|num|result|wert|sys|dia|systolic|diastolic|(?<=stres)[nc])?"
+# In REDCap's raw export, and in that with labels, where the reader numbers the equal headings.
+FORM_STATUS = re.compile(r".+_complete|Complete\?( \(column \d+\))?")
+CHECKBOX = re.compile(r".+___\w+|.*\(choice=.*\)", re.DOTALL)
+
+
+def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
+    """Return the headings that a column of units names: glucose, for glucose_unit."""
+    parts = UNIT_HEADING.fullmatch(plain(qualifier))
+    if parts is None:
+        return []
+    pattern = re.compile(re.escape("".join(parts.groups(""))) + VALUE_ENDING)
+    return [heading for heading in headings if pattern.fullmatch(plain(heading))]
+
+
+def measurements_of(qualifier: str, headings: Sequence[str]) -> list[str]:
+    """Return the headings that a column of units names, or else the one before it."""
+    before = list(headings[: headings.index(qualifier)])
+    return named_measurements(qualifier, headings) or before[-1:]
+
+
+def checkboxes_of(status: str, headings: Sequence[str]) -> list[str]:
+    """Return the checkboxes of a form. Its status is its last column."""
+    checkboxes: list[str] = []
+    for heading in reversed(headings[: headings.index(status)]):
+        if FORM_STATUS.fullmatch(heading):
+            break
+        if CHECKBOX.fullmatch(heading):
+            checkboxes.insert(0, heading)
+    return checkboxes
+
+
+def unfilled_rows(columns: Mapping[str, Cells], status: str, cell: str) -> Mask:
+    """Return the rows in which a form's status is `cell` or empty, and its boxes say only no.
+
+    A tick shows that a form was filled in, although it was not marked as complete."""
+    rows = columns[status].rows_with([cell, ""])
+    has_no = numpy.zeros_like(rows)
+    for heading in checkboxes_of(status, list(columns)):
+        answers = columns[heading].converted(yes_or_no)
+        rows &= answers != 1
+        has_no |= answers == -1
+    return rows & has_no
+
+
+def changes_others(heading: str, cell: str, meaning: str) -> bool:
+    """Whether a recoding answers for a qualifier. '2 x daily' may just be a category's value."""
+    if meaning == BOXES_UNKNOWN:
+        return FORM_STATUS.fullmatch(heading) is not None
+    if multiple_in(meaning) is None:
+        return False
+    return UNIT_HEADING.fullmatch(plain(heading)) is not None or is_quotient(cell)
+
+
+def is_quotient(cell: str) -> bool:
+    """Whether a cell is a unit such as mg/dL. M, PA or the genotype A/G may mean anything."""
+    return "/" in cell and cell[0].islower() and is_unit(cell)

@@ -1,0 +1,148 @@
+"""Questions that need more than one column: shared codes, units, and unfilled forms."""
+
+import csv
+
+import numpy
+import pytest
+
+from gossipd_study.drafts.cell_doubts import table_questions
+from gossipd_study.drafts.column_draft import job_columns
+from gossipd_study.drafts.columns import apply_own_settings, drafted_columns
+from gossipd_study.drafts.report import OPEN_QUESTIONS
+from gossipd_study.drafts.table_report import compare
+from learner.data.tables.files.reading import read
+from learner.data.tables.matching import fit
+from learner.job.columns import OwnTable
+
+ROWS = 120
+RANDOM = numpy.random.default_rng(0)
+AGES = RANDOM.integers(40, 70, ROWS)
+WALKS = RANDOM.integers(0, 8, ROWS)
+DIED = RANDOM.choice(["yes", "no"], ROWS)
+GLUCOSE = RANDOM.integers(8, 24, ROWS) * 9
+IS_ODD = numpy.arange(ROWS) % 5 == 0
+MIXED = numpy.where(IS_ODD, GLUCOSE / 18, GLUCOSE)
+UNITS = numpy.where(IS_ODD, "mmol/L", "mg/dL")
+
+
+@pytest.fixture
+def table(tmp_path):
+    def write(**columns):
+        columns = {"age": AGES, **columns, "died": DIED}
+        with (tmp_path / "t.csv").open("w", newline="", encoding="utf-8") as file:
+            csv.writer(file).writerows([columns, *zip(*columns.values(), strict=True)])
+        return read(str(tmp_path / "t.csv"))
+
+    return write
+
+
+def found(table, **settings):
+    """Return a founder's columns and questions."""
+    own = OwnTable(**settings)
+    drafts = drafted_columns(table, ["died"], "", own, least=10)
+    questions = table_questions(drafts, apply_own_settings(table, own), own)
+    questions += [drafted.why for drafted in drafts.values() if drafted.doubts_cells]
+    return job_columns(drafts), [str(question) for question in questions]
+
+
+def coded(values, code):
+    return numpy.where(IS_ODD, code, values)
+
+
+def test_a_code_is_asked_about_once_and_may_have_exceptions(table):
+    job, _ = found(table(walks=WALKS, frost=AGES[::-1] - 50))
+    cohort = table(age=coded(AGES, -1), walks=coded(WALKS, -1), frost=AGES[::-1] - 50)
+    (question,) = found(cohort)[1]
+    assert "--missing age=-1 --missing frost=-1 --missing walks=-1" in question
+    assert compare(cohort.copy(), "t", job, OwnTable()).lines()[-2:] == [
+        OPEN_QUESTIONS,
+        f"  1. {question}",
+    ]
+    (question,) = found(cohort, missing={"age": [-1]})[1]
+    assert "give --missing frost=-1 --missing walks=-1" in question
+    assert not found(cohort, missing={"age": [-1], "walks": [-1]}, values={"frost": {"-1": -1}})[1]
+
+
+@pytest.mark.parametrize(("code", "other"), [(0, WALKS), (99, AGES + 45), (99, AGES + 30)])
+def test_an_ordinary_value_is_no_code_because_of_another_column(table, code, other):
+    assert code in other
+    (question,) = found(table(age=coded(AGES, code), other=other))[1]
+    assert "other=" not in question
+
+
+@pytest.mark.parametrize(
+    ("value", "unit", "cells"),
+    [
+        ("glucose", "glucose_unit", UNITS),
+        ("valuenum", "valueuom", UNITS),
+        ("LBSTRESN", "LBSTRESU", UNITS),
+        ("glucose", "measured in", UNITS),
+        ("glucose", "glucose_unit", numpy.where(IS_ODD, 2, 1)),
+    ],
+)
+def test_a_second_unit_is_converted_only_after_the_answer(table, value, unit, cells):
+    lab = table(**{value: MIXED, unit: cells})
+    other, usual = map(str, cells[:2])
+    job, questions = found(lab)
+    assert f"{unit}:{other}=FACTOR x {usual}" in questions[0]
+    assert (fit(lab.copy(), job).values[value] == MIXED).all()
+    assert "FACTOR" not in str(found(lab, values={unit: {other: other}})[1])
+    assert fit(lab.copy(), job, OwnTable(values={unit: {"18": other}})).qualifier_doubts
+
+    answer = {unit: {f"18 x {usual}": other}}
+    job, questions = found(lab, values=answer)
+    fitted = fit(lab, job, OwnTable(values=answer))
+    assert questions == fitted.problems == []
+    assert (fitted.values[value] == GLUCOSE).all()
+
+
+def test_a_site_with_one_other_unit_is_asked(table):
+    job, questions = found(table(glucose=GLUCOSE, unit=["mg/dL"] * ROWS))
+    assert (job["glucose"].unit, questions) == ("mg/dL", [])
+    assert job["unit"].kind == "left out"
+    lab = table(glucose=["<2", *GLUCOSE[1:] / 18], unit=["mmol/L"] * ROWS)
+    assert "FACTOR x mg/dL" in str(compare(lab.copy(), "t", job, OwnTable()).lines())
+    assert not fit(lab.copy(), job, OwnTable(factors={"glucose": 18})).qualifier_doubts
+    fitted = fit(lab, job, OwnTable(values={"unit": {"18 x mg/dL": "mmol/L"}}))
+    assert fitted.values["glucose"].tolist() == [36, *GLUCOSE[1:]]
+
+
+@pytest.mark.parametrize(
+    ("heading", "cells"),
+    [
+        ("sex", "MF"),
+        ("unit", "AB"),
+        ("care_unit", ["ICU", "CCU"]),
+        ("age_units", "12"),
+        ("snp", ["A/G", "G/G"]),
+    ],
+)
+def test_what_only_looks_like_units_raises_no_question(table, heading, cells):
+    assert not found(table(**{heading: numpy.where(IS_ODD, *cells)}))[1]
+
+
+def test_a_stored_word_like_a_multiple_converts_nothing(table):
+    ward = table(dosing=numpy.where(IS_ODD, "bid", "once"))
+    own = OwnTable(values={"dosing": {"2 x daily": "bid"}})
+    assert (fit(ward.copy(), found(ward)[0], own).values["age"] == AGES).all()
+
+
+@pytest.mark.parametrize(
+    ("box", "status", "answers", "states"),
+    [
+        ("pain___1", "pain_complete", "10", "02"),
+        ("Pain (choice=Head)", "Complete?", ["Checked", "Unchecked"], ["Incomplete", "Complete"]),
+    ],
+)
+def test_the_boxes_of_an_unfilled_form_are_unknown_after_the_answer(
+    table, box, status, answers, states
+):
+    is_ticked = WALKS > 4
+    form = {box: numpy.where(is_ticked, *answers), status: numpy.where(IS_ODD, *states)}
+    export = table(race___1=AGES % 2, intake_complete=[2] * ROWS, **form)
+    job, (question,) = found(export)
+    assert f"{status}:{states[0]}=boxes unknown" in question
+    assert not fit(export.copy(), job).missing
+    fitted = fit(export, job, OwnTable(values={status: {"boxes unknown": states[0]}}))
+    assert fitted.problems == fitted.qualifier_doubts == []
+    assert fitted.missing == {box: (IS_ODD & ~is_ticked).sum()}
