@@ -191,7 +191,7 @@ def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
         )
     else:
         question = (
-            f"In {rows}, this form is incomplete and has no tick. Are {columns} unknown there?"
+            f"In {rows}, the form is incomplete, with no tick. Are its boxes ({columns}) unknown?"
         )
     return {
         "id": f"{doubt.heading}={doubt.cell}",
