@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
@@ -21,7 +22,7 @@ DEFAULT_SEED = 1  # as in a job
 # The kinds of split that use only the number of records, not their classes.
 WITHOUT_CLASSES = ("iid", "contiguous", "quantity")
 
-_was_asked = False
+_asked_at = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,8 +41,8 @@ def part() -> tuple[int, int]:
     unless GOSSIPD_DATA_PART is set, as in `2/8` for the second of eight parts. Raises ValueError if
     that variable has another form.
     """
-    global _was_asked
-    _was_asked = True
+    global _asked_at
+    _asked_at = _asked_at or time.time()
     text = os.environ.get(PART, "").strip()
     if not text:
         return 0, 1
@@ -51,9 +52,9 @@ def part() -> tuple[int, int]:
     return int(number) - 1, int(count)
 
 
-def has_asked_for_part() -> bool:
-    """Whether this process has called `part` or `split`."""
-    return _was_asked
+def asked_for_part_at() -> float:
+    """The Unix time at which this process first called `part` or `split`; 0 if it has not."""
+    return _asked_at
 
 
 def split(

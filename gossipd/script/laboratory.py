@@ -27,7 +27,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from gossipd.client import Target
-from gossipd.parts import has_asked_for_part
+from gossipd.parts import asked_for_part_at
 from gossipd.script.connecting import try_to_connect
 from gossipd.script.connection import Attachment
 from gossipd.script.evaluations import Metrics
@@ -65,8 +65,8 @@ class Laboratory:
         self._job = planner.planned(setup["job"])
         self._trained = trained
         self._planned_steps = planner.steps
-        # Whether the script has asked gossipd which part of a shared data set is this owner's.
-        self._has_asked_for_part = has_asked_for_part()
+        # When the script has asked gossipd which part of a shared data set is this owner's.
+        self._asked_for_part_at = asked_for_part_at()
         self._has_connected = False
         parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
         self._has_gradients = bool(parameters)
@@ -120,7 +120,7 @@ class Laboratory:
             "has_gradients": self._has_gradients,
             # False for a Flower client, which trains a whole round in one call.
             "has_single_steps": hello.follows_clock,
-            "has_asked_for_part": self._has_asked_for_part,
+            "asked_for_part_at": self._asked_for_part_at,
             "steps": self._planned_steps,
         }
         write_whole(self._folder / PROPOSAL, json.dumps(proposal).encode(), sync="nothing")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import tempfile
 from collections import Counter
 from collections.abc import Collection, Iterable
@@ -15,6 +14,7 @@ from gossipd.system.files import remove_tree
 from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
 
 PREPARED = "prepared"
+CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 MAX_NAMED = 5
 MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
 NO_LINKS = (
@@ -52,26 +52,22 @@ class Mirrors:
                 mirror.add(self._prepared.place_of(path), mirror.place_of(path))
         return mirror
 
-    def share_downloads(self, first: Mirror) -> None:
-        """Give all later owners the files that the first one has created before it attached, unless
-        they are small. Otherwise each would download its data again."""
+    def share_downloads(self, first: Mirror, *, until: float) -> None:
+        """Give all later owners the large files and folders that the first one has created, or each
+        would download its data again. What has changed after the Unix time `until` may depend on
+        that owner's part, and stays its own."""
         if self._prepared_paths is not None:
             return
         self._prepared_paths = []
-        sizes = {entry: _size_of(files_in(entry)) for entry in first.new_entries()}
-        if sum(sizes.values()) <= SMALL_BYTES:
-            return
-        for entry in filter(sizes.get, sizes):
-            self._prepared_paths.append(first.original_of(entry))
-            shared = self._prepared.place_of(first.original_of(entry))
-            shared.parent.mkdir(parents=True, exist_ok=True)
-            if sizes[entry] > SMALL_BYTES:
+        for entry in list(first.new_entries()):
+            files = files_in(entry)
+            is_common = all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files)
+            if is_common and _size_of(files) > SMALL_BYTES:
+                self._prepared_paths.append(first.original_of(entry))
+                shared = self._prepared.place_of(first.original_of(entry))
+                shared.parent.mkdir(parents=True, exist_ok=True)
                 entry.rename(shared)
                 first.add(shared, entry)
-            elif entry.is_dir():  # it stays, because it may have an open log
-                shutil.copytree(entry, shared, symlinks=True)
-            else:
-                shutil.copy2(entry, shared)
 
     def prune(self, mirror: Mirror) -> None:
         """Keep only what an ended script has written."""

@@ -63,7 +63,13 @@ class Mirror:
             self._add_tree(source, place)
 
     def _add_tree(self, source: Path, place: Path) -> None:
-        if _is_real_folder(source) and not self.root.is_relative_to(source):
+        if _is_real_folder(source) and self.root.is_relative_to(source):  # it holds this mirror
+            place.mkdir()
+            for entry in _entries(source):
+                _link(entry, place / entry.name)
+        elif os.path.islink(source) and source.readlink().parent == Path():  # as last.pt → 5.pt
+            _link(source.readlink(), place)
+        elif _is_real_folder(source):
             place.mkdir()
             for entry in _entries(source):
                 self._add_tree(entry, place / entry.name)
@@ -98,8 +104,7 @@ class Mirror:
                 unfinished.touch()
             else:
                 continue
-            step.unlink()
-            unfinished.rename(step)
+            _put_in_place(unfinished, step)
 
     def new_entries(self, folder: Path | None = None) -> Iterator[Path]:
         """Yield the topmost files and folders that the user does not have."""
@@ -122,6 +127,22 @@ class Mirror:
                     place.rmdir()
                 elif is_needless or version_of(place) in map(version_of, sources):
                     place.unlink()
+
+
+def _put_in_place(new: Path, link: Path) -> None:
+    """Replace a link, unless another process of the script has done that meanwhile."""
+    try:
+        if link.is_symlink():
+            link.unlink(missing_ok=True)
+        if not link.exists():
+            new.rename(link)
+    except OSError:
+        if link.is_symlink() or not link.exists():
+            raise
+    if new.is_dir():
+        shutil.rmtree(new)
+    else:
+        new.unlink(missing_ok=True)
 
 
 def version_of(file: Path) -> tuple[int, int] | None:

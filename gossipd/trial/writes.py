@@ -105,6 +105,8 @@ class _Watcher:
             truncates = event == "open" and arguments[2] & os.O_TRUNC
             changed = path.parent if event in ENTRIES else path
             self._mirror.detach(changed, keeps_content=not truncates)
+            if event == "os.link":  # a write to the new name would change the old one
+                self._mirror.detach(Path(os.fsdecode(arguments[0])).absolute())
         if event not in ("open", "os.rename", "sqlite3.connect"):
             return
         path = path.parent.resolve() / path.name

@@ -60,6 +60,7 @@ from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
 from learner.data.tables.matching import Fit, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.data.tables.qualifier_doubts import unit_columns
+from learner.data.tables.qualifiers import named_measurements
 from learner.job.columns import Column, OwnTable, tasks_for
 
 MAX_SHOWN_STOPS = 30
@@ -276,7 +277,8 @@ def _take_stated_units(drafts: dict[str, Draft], table: Table, *, wanted: Collec
     replaced = set()
     for heading, measurements, units in unit_columns(table.columns):
         unit, *other_units = units
-        if measurements and is_unit(unit) and not other_units:
+        is_named = bool(named_measurements(heading, list(table.columns)))  # a position is a guess
+        if is_named and measurements and is_unit(unit) and not other_units:
             replaced.add(heading)
             stated |= dict.fromkeys(measurements, one_line(unit))
     for name, drafted in drafts.items():

@@ -243,11 +243,14 @@ def _has_telling_values(
 def _risk_rises_towards(value: float, rows: int, others: Numbers, has_event: Mask) -> bool:
     """Return whether a number, whose `rows` all have the event, is just the end of a score.
 
-    It is if the risk of equally many nearest rows is closer to 1 than to that of all `others`."""
+    It is if the risk of equally many nearest rows is closer to 1 than to that of all `others`, or
+    two standard errors above that."""
     if len(others) <= rows:
         return False
     nearest = abs(others - value).argpartition(rows)[:rows]
-    return bool(has_event[nearest].mean() > (1 + has_event.mean()) / 2)
+    risk = has_event.mean()
+    error = numpy.sqrt(risk * (1 - risk) * (1 / rows - 1 / len(others)))
+    return bool(has_event[nearest].mean() > min((1 + risk) / 2, risk + 2 * error))
 
 
 def _singles_out_a_class(classes: Places, class_sizes: Any, event: int | None = None) -> bool:

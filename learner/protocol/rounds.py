@@ -168,7 +168,7 @@ class Mix:
     # True if the round is complete. False if this peer is cut off from the others, and will do the
     # round's work again.
     counts: bool = True
-    is_alone: bool = False  # true if the run has other owners, but none is mixed in
+    is_alone: bool = False  # true if others have trained the run, but none is mixed in
     judged: str = ""  # the sender whose message a following Judge is about; '' for none
     scaling: Scaling = field(default_factory=Scaling)  # as the partners have agreed
 

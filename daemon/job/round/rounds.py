@@ -289,7 +289,8 @@ class Rounds:
             unweighted=gathered.unweighted,
             copies=gathered.copies,
             counts=counts,
-            is_alone=not gathered.models and self._local.trainers.count_others() > 0,
+            is_alone=not gathered.models
+            and (gathered.sits_out or self._local.progress.position.was_joint),
             scaling=gathered.scaling,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )

@@ -103,7 +103,9 @@ def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     if qualifiers.UNIT_HEADING.fullmatch(plain(heading)):
         is_named = bool(qualifiers.named_measurements(heading, headings))
         # Wards are called A and B, which are units too.
-        return any(is_unit(text) and (is_named or len(text) > 1) for text in cells.texts)
+        texts = [text for text in cells.texts if not is_missing(text)]
+        units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]
+        return bool(units) and (is_named or 2 * len(units) >= len(texts))
     return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
 
 

@@ -34,7 +34,7 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
     """
     notes = []
     first = owners[0].proposal
-    if len(owners) > 1 and not first.has_asked_for_part:
+    if len(owners) > 1 and not first.asked_for_part_at:
         notes.append(SAME_DATA)
     if any(owner.has_ended for owner in owners):
         notes.append(ENDED_EARLY)

@@ -78,7 +78,7 @@ class Proposal:
     has_samples: bool  # whether it has told its number of training samples
     has_gradients: bool  # whether its model has PyTorch parameters that need gradients
     has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
-    has_asked_for_part: bool  # whether it has called `gossipd.part` or `gossipd.split`
+    asked_for_part_at: float  # when it has called `gossipd.part` or `gossipd.split`; 0 for never
     steps: int  # the number of steps that it plans; 0 if that is unknown
 
     @classmethod
@@ -377,10 +377,12 @@ class _Starter:
         while not (folder / PROPOSAL).exists():
             check_running(process, 0)
             time.sleep(POLL_S)
+        proposal = Proposal.read(folder)
         if self._mirrors is not None:
             with _copying():
-                self._mirrors.share_downloads(self._mirror_of[0])
-        return Proposal.read(folder)
+                until = proposal.asked_for_part_at or time.time()
+                self._mirrors.share_downloads(self._mirror_of[0], until=until)
+        return proposal
 
     def attach(self, job: Job, number: int, process: OwnerProcess, pool: GradientPool) -> Owner:
         """Create an owner's trainer. This waits until its script has attached."""

@@ -27,13 +27,17 @@ while not peer.finished:
 """
 SAVES = """
 from pathlib import Path
-import shutil, sys
+import shutil, sys, time
 import safetensors.torch
 assert Path("../data/table").read_text() == "rows"
 assert Path("out/large.pt").read_bytes().startswith(b"mine") and not Path("resume").exists()
 if not Path("download").exists():
     Path("download").write_bytes(bytes(2 << 20))
     open(sys.argv[1], "a").write("download ")
+    time.sleep(0.05)
+import gossipd
+gossipd.part()
+open("cache of this part", "xb").write(bytes(2 << 20))
 def save():
     torch.save(model.state_dict(), "out/large.pt")
     torch.save(model.state_dict(), f=Path(__file__).with_name("small.pt"))
@@ -213,7 +217,12 @@ def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
     Path("train.py").write_text(JOINT)
     training = f"training = {{evaluate_every = 1, delay = {delay}}}"
     Path("job.toml").write_text(f'model.name = "script"\npartition.parts = 2\n{training}')
-    assert gossipd.main(["local", "job.toml", "--train", f"{sys.executable} train.py"]) == 0
+    assert (
+        gossipd.main(
+            ["local", "job.toml", "--limit", "200", "--train", f"{sys.executable} train.py"]
+        )
+        == 0
+    )
     assert "several scripts have written model.pt, so" in capsys.readouterr().err
     north, south = (json.loads(Path(f"seen{part}").read_text()) for part in range(2))
     of_south = [weights for _, weights in south]
