@@ -180,8 +180,7 @@ class TimeReport:
 
     def _upgrade(self) -> str:
         """Name the partners beside which whole models are sent; '' if there are none."""
-        if members := self._use.without_kernels:
-            names = ", ".join(map(self._local.name_of, members))
+        if names := ", ".join(map(self._local.name_of, self._use.without_kernels)):
             return (
                 f"compression needs numba, which cannot be loaded at {names} (see learner.log"
                 " there); run pip install --upgrade numba, and restart gossipd"

@@ -317,7 +317,15 @@ class RunOwners:
             *(owner.rounds for owner in owners),
             *(report.trained for report in reports.values()),
         ]
-        needed_rounds = MIN_SHARE * min(last_round, max(known_rounds))
+        most_rounds = min(last_round, max(known_rounds))
+        needed_rounds = MIN_SHARE * most_rounds
+        # If others have gone on together, this peer's rounds alone count as little as at theirs.
+        others = [owner for owner in present if owner.peer != self._me]
+        if sum(owner.rounds >= needed_rounds for owner in others) > 1:
+            for owner in present:
+                own = reports.get(self._me) if owner.peer == self._me else None
+                if own and self._is_report_exact(own):
+                    owner.rounds = min(owner.rounds, own.trained - (own.alone or 0))
         ending = self._final_models.training() | self._final_models.merging()
         partners = self._notices.read(PARTNERS, self._run)
         split_off = mixed_rounds.rounds_split_off(
@@ -336,9 +344,9 @@ class RunOwners:
             # is not judged now.
             owner.is_pending = has_too_few_rounds and owner.peer in ending
             if has_too_few_rounds and not owner.is_pending:
-                # If it has trained enough rounds, then too few of its updates have reached a
-                # partner.
-                was_alone = owner.peer in reports and reports[owner.peer].trained >= needed_rounds
+                # It may have trained enough, and most of the missing rounds alone.
+                trained = reports[owner.peer].trained if owner.peer in reports else 0
+                was_alone = trained >= max(needed_rounds, (most_rounds + owner.rounds) / 2)
                 was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
 
