@@ -36,10 +36,8 @@ class LeftOut:
         if self._board.posted is None:
             return {}
         sentences = self._reasons_by_member(REASON)
-        have_trained = self._notices.read(STATEMENT, self._board.posted.run)
-        for peer, stage in self._notices.read(SCRIPT).items():
-            is_coming = stage == STARTING or peer not in have_trained
-            if is_coming and sentences.get(peer) == reasons.TEXTS[reasons.NO_SCRIPT]:
+        for peer in with_coming_script(self._notices, self._board.posted.run):
+            if sentences.get(peer) == reasons.TEXTS[reasons.NO_SCRIPT]:
                 sentences[peer] = reasons.SCRIPT_STARTS
         for peer, kind in self._local.progress.withdrawals.items():
             sentences[peer] = reasons.TEXTS[kind]
@@ -103,3 +101,10 @@ class LeftOut:
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply
         return DEFAULT_REASONS.get(progress.state, "")
+
+
+def with_coming_script(notices: Notices, run: str) -> set[str]:
+    """Return the members whose scripts are starting, or are expected and have not trained yet."""
+    have_trained = notices.read(STATEMENT, run)
+    stages = notices.read(SCRIPT)
+    return {peer for peer in stages if stages[peer] == STARTING or peer not in have_trained}

@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection
 
 from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
+from daemon.job.posting.left_out import with_coming_script
 from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from daemon.job.state.topics import REASON, SCRIPT, STARTING
@@ -171,4 +172,8 @@ class ScriptWaits:
         if code is None or code == reasons.ENDED:
             return ""
         reason = HAS_FAILED if code == reasons.FAILED else reasons.text_of(code, ())
+        if code == reasons.NO_SCRIPT and peer in with_coming_script(
+            self._notices, local.progress.run
+        ):
+            reason = reasons.SCRIPT_STARTS
         return f"{reasons.about(name, reason)}; {REMEDIES.get(code, ASK_THERE)}"

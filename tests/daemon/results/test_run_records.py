@@ -107,7 +107,9 @@ async def test_an_owner_that_is_back_for_a_moment_does_not_replace_the_kept_mode
 
     exports = []
     job = script_job(rounds=40)
-    kept = LastComplete(None, SimpleNamespace(call=call), job=job, folder=tmp_path, have_trained=set())
+    kept = LastComplete(
+        None, SimpleNamespace(call=call), job=job, folder=tmp_path, have_trained=set()
+    )
     absent = {1, 5, 6, 8, 9, 12, 20, 39}
     for number in range(1, 41):
         training = {"a"} if number in absent else {"a", "b"}
