@@ -28,7 +28,7 @@ serverapp = "serving:app"
 clientapp = "noisy:app"
 """,
     "noisy.py": """
-import json, random
+import json, os, random
 import numpy as np, torch
 from flwr.app import Message, MetricRecord, RecordDict
 from flwr.clientapp import ClientApp
@@ -36,7 +36,7 @@ app = ClientApp()
 
 @app.train()
 def train(message, context):
-    with open("drawn", "a") as file:
+    with open(os.environ["DRAWN"], "a") as file:
         print(json.dumps([random.random(), np.random.rand(), torch.rand(1, dtype=float).item()]),
               file=file)
     content = {"arrays": message.content["arrays"], "metrics": MetricRecord({"num-examples": 5})}
@@ -124,8 +124,9 @@ def test_a_server_that_imports_torch_first_does_not_seed_the_client(monkeypatch)
 
 
 @pytest.fixture
-def drawn_in(tmp_path):
+def drawn_in(tmp_path, monkeypatch):
     """Run the app with two owners. Returns the numbers of all their fits."""
+    monkeypatch.setenv("DRAWN", str(tmp_path / "drawn"))  # simulated owners share no folder
     pytest.importorskip("flwr")
     for name, text in APP.items():
         (tmp_path / name).write_text(text)
