@@ -35,10 +35,10 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from types import ModuleType
 
-from gossipd.script.after_import import after_import
 from gossipd.script.process_peers import attached_peers, end_all
 from gossipd.system import processes
 from gossipd.trial import writes
+from gossipd.trial.after_import import after_import
 
 MODULE = "gossipd.script.owner_process"
 GPU_DEVICES = ("/dev/nvidia", "/dev/kfd", "/dev/dri/", "/dev/dxg", "/dev/accel")

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from gossipd.script.after_import import after_import
+from gossipd.trial.after_import import after_import
 from gossipd.trial.mirror import Mirror
 
 # Environment variables: the file that lists the paths written outside of a mirror, each ended by a
