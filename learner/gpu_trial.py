@@ -3,7 +3,7 @@ the CPU's. It runs in a child process (`learner.programs`). Most trials use the 
 simulates several peers in one process.
 
 Rules kept here:
-- the jobs use the built-in digits, so the report has nothing of the owner's data;
+- the jobs use the built-in digits or random points, so the report has nothing of the owner's data;
 - a trial that fails is a line of the report, and the others still run.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import gc
 import platform
+import shutil
 import tempfile
 import traceback
 from collections.abc import Callable
@@ -28,7 +29,9 @@ from learner.data.dataset import load_job
 from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.job.settings import Job
+from learner.lab import comparison
 from learner.protocol import messages
+from learner.protocol.comparison import WAYS, Request, Result
 from learner.questions import Checked, TryGpu
 from learner.session import Session
 from learner.training.assembly import one_peer_on
@@ -48,6 +51,10 @@ JOBS: dict[str, dict[str, Any]] = {
     "bfloat16": {"training": {"precision": "bf16"}},
     "masked sums": {"privacy": {"secure_aggregation": True}},
 }
+SCRIPT = Path(__file__).with_name("gpu_script.py")
+# It leaves the algorithm to gossipd. Its plan is fixed, because a measured one would differ between
+# the devices.
+SCRIPT_JOB = {"model": {"name": "script"}, "partition": {"parts": 2}, "plan": {"bits": 2}}
 
 
 class WrongResult(Exception):
@@ -66,7 +73,8 @@ def answer(question: TryGpu) -> Checked:
         trials = {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
     else:
         lines = _machine(device)
-        trials = {name: partial(_in_laboratory, table) for name, table in JOBS.items()}
+        trials = {"script with autocast and --compare": _script}
+        trials |= {name: partial(_in_laboratory, table) for name, table in JOBS.items()}
         trials["private step"] = _private_step
         trials |= {
             f"large model, {algorithm}": partial(_as_peer, algorithm)
@@ -75,7 +83,7 @@ def answer(question: TryGpu) -> Checked:
     works = True
     for name, trial in trials.items():
         try:
-            lines.append(f"ok      {name}: {trial(device)}")
+            lines += f"ok      {name}: {trial(device)}".splitlines()
         except Exception as error:  # any driver or kernel may fail
             works = False
             frames = traceback.extract_tb(error.__traceback__)[-4:]
@@ -109,6 +117,39 @@ def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
     if not difference <= TOLERANCE:
         raise WrongResult(text)
     return text
+
+
+def _script(device: torch.device) -> str:
+    """Train a script in each way of `gossipd local --compare`, and compare each way's model with
+    the CPU's. Raises WrongResult, LearnerError.
+    """
+    on_gpu = _ways_on(device)
+    on_cpu = _ways_on(CPU)
+    lines = [
+        f"{on_gpu['gossipd'].algorithm}, compressed to {on_gpu['gossipd'].plan['bits']:g} bits"
+    ]
+    for way in WAYS:
+        expected = on_cpu[way].metrics
+        changes = [on_gpu[way].metrics.get(name, torch.nan) for name in expected]
+        try:
+            text = _compare(torch.tensor(changes), torch.tensor(list(expected.values())))
+        except WrongResult as error:
+            raise WrongResult(f"{way} {error}") from None
+        lines.append(f"          {way} {text}")
+    return "\n".join(lines)
+
+
+def _ways_on(device: torch.device) -> dict[str, Result]:
+    """Return the script's results by way. Raises WrongResult, LearnerError."""
+    with tempfile.TemporaryDirectory() as folder:
+        # In its own place, the modules beside the script would hide installed ones.
+        file = shutil.copy(SCRIPT, folder)
+        request = Request(str(file), (str(device),), config={}, job=SCRIPT_JOB, seeds=(0,))
+        results = list(comparison.compare(request, lambda progress: None))
+    for result in results:
+        if result.failure:
+            raise WrongResult(f"{result.way} on {device}: {result.failure}")
+    return {result.way: result for result in results}
 
 
 def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:

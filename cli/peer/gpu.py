@@ -12,6 +12,8 @@ from typing import Any
 
 from cli.arguments import described
 
+WITHOUT_GPU = 'To train without the GPU, set learner.device = "cpu". A script chooses its device.'
+
 
 def add_commands(commands: Any) -> None:
     """Declare the command."""
@@ -37,7 +39,7 @@ def _try(arguments: argparse.Namespace) -> int:
 
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
-    print("Looking for a GPU and trying small jobs on it; this may take a minute.", file=sys.stderr)
+    print("Looking for a GPU and trying small jobs on it; this may take minutes.", file=sys.stderr)
     try:
         report = programs.ask(TryGpu(arguments.device))
     except (programs.ProgramFailed, OSError) as error:
@@ -53,8 +55,6 @@ def _try(arguments: argparse.Namespace) -> int:
             confined = Checked(False, [f"FAILED  confined code: {error}"])
     print(*confined.lines, sep="\n")
     works = report.fits and confined.fits
-    print(
-        "All trials passed." if works else 'To train without the GPU, set learner.device = "cpu".'
-    )
+    print("All trials passed." if works else WITHOUT_GPU)
     print("Please send this report to gossipd's developers. None of your data were read.")
     return 0 if works else 1

@@ -2,6 +2,8 @@
 
 import gc
 import json
+import os
+from pathlib import Path
 
 import pytest
 import torch
@@ -108,7 +110,19 @@ def test_compare_uses_the_device_of_the_peer(gpu, tmp_path):
 
 
 @pytest.fixture
-def command(gpu, monkeypatch, capsys):
+def script(monkeypatch, tmp_path):
+    """A copy of the trial's script, whose processes have the fake GPU too."""
+    file = tmp_path / "train.py"
+    imports = "import torch._dynamo\nimport tests.fake_gpu\n"
+    install = "import sys\nif sys.argv[1] != 'cpu':\n    tests.fake_gpu.install()\n"
+    file.write_text(imports + install + gpu_trial.SCRIPT.read_text())
+    monkeypatch.setattr(gpu_trial, "SCRIPT", file)
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=os.pathsep)
+    return file
+
+
+@pytest.fixture
+def command(gpu, script, monkeypatch, capsys):
     """`gossipd gpu` in this process, with smaller models: its exit code and output."""
     monkeypatch.setattr(programs, "ask", lambda question, reach=None: gpu_trial.answer(question))
     monkeypatch.setitem(gpu_trial.JOBS, "convolutions", {"model": ONE_BY_ONE})
@@ -121,16 +135,23 @@ def test_an_owner_gets_a_report_of_the_gpu(command):
     code, report = command()
     assert code == 0, report
     assert "fakegpu:0: Fake GPU" in report
-    assert report.count("\nok ") == len(gpu_trial.JOBS) + 4
+    assert report.count("\nok ") == len(gpu_trial.JOBS) + 5
+    assert "--compare: scaffold, compressed to 2 bits" in report
 
 
-def test_the_report_names_wrong_results_and_goes_on(command, monkeypatch):
+def test_the_report_names_wrong_results_and_goes_on(command, script, monkeypatch):
     def wrong(self, x, batches):
         return torch.ones_like(x), x.new_ones(1)
 
     monkeypatch.setattr(Accelerated, "gradients_and_losses", wrong)
+    monkeypatch.setattr("learner.lab.comparison.WAYS", ("gossipd",))
+    monkeypatch.setattr(gpu_trial, "WAYS", ("gossipd",))
+    script.write_text(
+        script.read_text().replace("lr=0.001", "lr=0.001, maximize=device.index == 0")
+    )
     monkeypatch.setattr(gpu_trial, "JOBS", {"convolutions": gpu_trial.JOBS["convolutions"]})
     code, report = command()
     assert code == 1
     assert "FAILED  convolutions: WrongResult: differs from the CPU by" in report
+    assert "--compare: WrongResult: gossipd differs from the CPU by" in report
     assert "ok      private step" in report
