@@ -5,10 +5,11 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+from cli.subjects import GOSSIPCTL, GOSSIPD, command_names
 from gossipd.system.folders import DATA_FOLDER_TEXT
 
 if TYPE_CHECKING:
@@ -19,6 +20,34 @@ SHELLS = ("bash", "zsh", "fish")  # the shells for which argcomplete can complet
 # The limit for standard input: twice the limit of an API request. The input may be a whole mail
 # that contains a ticket (an invitation to a network), and a mail may have pictures.
 MAX_INPUT_BYTES = 8 << 20
+
+
+class SuggestingParser(argparse.ArgumentParser):
+    """Answers an unknown command with the nearest one, which may be the other program's."""
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        # argparse has no public hook. Should it drop this one, its own message returns.
+        is_command = action.nargs == argparse.PARSER
+        if is_command and action.choices is not None and value not in action.choices:
+            advice = _advice(self.prog, value, list(action.choices))
+            self.exit(2, f"{self.prog}: there is no command {value!r}; {advice}\n")
+        super()._check_value(action, value)
+
+
+def _advice(program: str, word: str, declared: Collection[str]) -> str:
+    """Say what to type in place of `word`. `program` may include a command: "gossipctl job"."""
+    import difflib  # imported here: --help should not wait for it
+
+    programs: dict[str, str] = {}  # by command
+    if program in PROGRAMS:
+        names = {"gossipd": [*command_names(GOSSIPD), "lab"], "gossipctl": command_names(GOSSIPCTL)}
+        for other in PROGRAMS:
+            programs |= dict.fromkeys(names[other], other)
+        declared = names[program]  # the parser may have only those on the command line
+    programs |= dict.fromkeys(declared, program)
+    if nearest := difflib.get_close_matches(word, programs, n=1):
+        return f"did you mean '{programs[nearest[0]]} {nearest[0]}'?"
+    return f"'{program} --help' lists the commands"
 
 
 def described(help: str, *examples: str) -> dict[str, Any]:
@@ -48,15 +77,27 @@ def data_dir_of(arguments: argparse.Namespace) -> Path:
 
 
 def job_of(path: Path, bases_dir: Path | None = None) -> Job:
-    """Read a job file with `job_from_file`. Raises SchemaError, also if the file cannot be read."""
+    """Read a job file. Raises SchemaError, also if the file cannot be read."""
     # Imported here, as --help should not wait for it.
-    from learner.job.reading import job_from_file
+    from learner.job.reading import job_from_table, read_table
     from learner.schema import Problem, SchemaError
 
     try:
-        return job_from_file(path, bases_dir=bases_dir)
+        table = read_table(path)
+        if not table:
+            warn_of_empty_job(path)
+        return job_from_table(table, source=str(path), bases_dir=bases_dir)
     except OSError as error:
         raise SchemaError([Problem(str(path), "", f"cannot be read: {error}")]) from None
+
+
+def warn_of_empty_job(path: Path) -> None:
+    """Warn of a job file without settings. It is valid, but more likely it was not saved."""
+    print(
+        f"warning: {path} has no settings, so the job is the default one: a built-in model learns"
+        ' sample digits. For a training script, write model.name = "script"',
+        file=sys.stderr,
+    )
 
 
 def add_set_flag(command: argparse.ArgumentParser) -> None:

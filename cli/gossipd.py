@@ -13,7 +13,7 @@ import runpy
 import sys
 from collections.abc import Sequence
 
-from cli.arguments import ShowVersion, complete, is_completing
+from cli.arguments import ShowVersion, SuggestingParser, complete, is_completing
 from cli.printable import accept_all_text
 from cli.subjects import GOSSIPD, declare_commands
 from gossipd.launch import module_command
@@ -44,7 +44,7 @@ def main(argv: list[str] | None = None) -> int:
 
 def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
     """Build the command line parser. If `words` name a command, only that command is declared."""
-    top = argparse.ArgumentParser(
+    top = SuggestingParser(
         prog="gossipd", description="Train PyTorch models together without a server."
     )
     top.add_argument("--version", action=ShowVersion)

@@ -8,6 +8,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+from cli.arguments import warn_of_empty_job
 from gossipd.client import USAGE, ControlError
 
 
@@ -22,6 +23,8 @@ def job_in(path: Path) -> dict[str, Any]:
         text = read_text(path)
     except (OSError, SchemaError) as error:
         raise ControlError(USAGE, f"cannot read the job: {error}") from None
+    if not any(line.partition("#")[0].strip() for line in text.splitlines()):
+        warn_of_empty_job(path)
     # The job may refer to other files on this machine, such as Python code, so those are read here.
     # A *base* (a pretrained model) is also *pinned* here, which fixes its exact files: its download
     # may take longer than an API call may, and may need this user's token.

@@ -87,10 +87,19 @@ def declare_commands(table: Iterable[Subject], commands: Any, words: Sequence[st
     """Add commands to a parser. Only the modules of commands among the typed `words` are loaded; if
     the words name no command, all are loaded.
     """
-    installed = [row for row in table if not row.module.startswith(STUDY) or has_study()]
+    installed = _installed(table)
     named = [row for row in installed if not set(row.commands).isdisjoint(words)]
     for module in dict.fromkeys(row.module for row in named or installed):
         importlib.import_module(module).add_commands(commands)
+
+
+def command_names(table: Iterable[Subject]) -> list[str]:
+    """List the installed commands, without loading their modules."""
+    return [name for row in _installed(table) for name in row.commands]
+
+
+def _installed(table: Iterable[Subject]) -> list[Subject]:
+    return [row for row in table if not row.module.startswith(STUDY) or has_study()]
 
 
 def study_function(name: str) -> Callable[..., Any]:

@@ -9,16 +9,15 @@ import sys
 from collections.abc import Collection, Iterable
 from typing import Any
 
+from cli.arguments import SuggestingParser
 from cli.subjects import GOSSIPCTL
 
 
-class ProgramParser(argparse.ArgumentParser):
-    """The parser of the whole command line. The parsers of the single commands are ordinary
-    ones.
-    """
+class ProgramParser(SuggestingParser):
+    """The parser of the whole command line."""
 
     def add_subparsers(self, **options: Any) -> Any:
-        self._commands = super().add_subparsers(parser_class=argparse.ArgumentParser, **options)
+        self._commands = super().add_subparsers(parser_class=SuggestingParser, **options)
         return self._commands
 
     def parse_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
