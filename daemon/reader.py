@@ -75,7 +75,7 @@ from daemon.storage.store import Store, StoreFailed
 from gossipd.messages import Message
 from gossipd.system.console import wait_for_input
 from gossipd.system.files import link_or_copy
-from learner.job.data_sources import DOWNLOAD
+from learner.job.data_sources import DOWNLOADS, TORCHVISION
 from learner.metadata.checkpoint_metadata import read_meaning
 from learner.schema import SchemaError
 from overlay.identity.keys import KeyUnusable
@@ -190,9 +190,14 @@ def _without_download(method: Method, job: LocalJob) -> Method:
             evaluates = method.without_daemon is WithoutDaemon.EVALUATES
             # An export needs the data only if the checkpoint does not describe the model's inputs.
             needs_data = evaluates or not read_meaning(saved.newest)
-            downloads = DOWNLOAD in settings.local_names(own_data=bool(config.data.source))
-            if needs_data and downloads and not (config.datasets / "MNIST").is_dir():
-                raise refused(f"{config.datasets} lacks MNIST; a running daemon downloads it")
+            source = settings.data.source
+            accessed = settings.local_names(own_data=bool(config.data.source))
+            if needs_data and DOWNLOADS.get(source) in accessed:
+                folder = TORCHVISION[source]
+                if not (config.datasets / folder).is_dir():
+                    raise refused(
+                        f"{config.datasets} lacks {folder}; a running daemon downloads it"
+                    )
         return await method.handler(**arguments)
 
     return replace(method, handler=handler)

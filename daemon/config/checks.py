@@ -23,7 +23,7 @@ from daemon.config.settings import Config, ControlSettings, DataSettings
 from gossipd.system.names import fits_socket
 from learner.job.byzantine.attacks import parse_attack
 from learner.job.columns import check_own
-from learner.job.data_sources import DOWNLOAD, check_source, source_of
+from learner.job.data_sources import DOWNLOADS, check_source, source_of
 from learner.job.proposal import (
     ALL_PARTS,
     SEEN,
@@ -215,9 +215,10 @@ def check_allowed(reference: str) -> str:
     """Check an entry of `learner.allow`, which names code or data that jobs may use on this
     machine. Return what is wrong with it, or ''.
     """
-    if is_code_reference(reference) or reference == DOWNLOAD or not check_source(reference):
+    downloads = DOWNLOADS.values()
+    if is_code_reference(reference) or reference in downloads or not check_source(reference):
         return ""
-    forms = f"package.module:name, folder:PATH, npz:PATH, csv:PATH or {DOWNLOAD}"
+    forms = f"package.module:name, folder:PATH, npz:PATH, csv:PATH or one of {', '.join(downloads)}"
     return f"{reference!r} is not valid: write {forms}"
 
 

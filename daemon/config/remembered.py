@@ -47,7 +47,7 @@ from daemon.config.settings import (
 )
 from gossipd.system.files import remove
 from gossipd.tasks.withholding import MIN_RECORDS
-from learner.job.data_sources import PATHS, SOURCES, missing_path, source_of, upload_with
+from learner.job.data_sources import PATHS, is_source_name, missing_path, source_of, upload_with
 from learner.job.references import is_code_reference
 from learner.schema import Problem, toml_value
 from overlay.identity.keys import write_secret
@@ -427,10 +427,15 @@ def _absolute(settings: Settings, folder: str) -> Settings:
     if isinstance(path := absolute.get(DATASETS), str) and path:
         absolute[DATASETS] = os.path.join(folder, os.path.expanduser(path))
     source = absolute.get(SOURCE)
-    # A source is a path unless it is empty, a built-in name (SOURCES), or a reference to code. A
+    # A source is a path unless it is empty, a built-in name, or a reference to code. A
     # path may begin with its kind, as in 'folder:pictures'. `source_of` adds the kind that a file's
     # extension implies.
-    if isinstance(source, str) and source not in ("", *SOURCES) and not is_code_reference(source):
+    if (
+        isinstance(source, str)
+        and source
+        and not is_source_name(source, folder)
+        and not is_code_reference(source)
+    ):
         kind, colon, path = source.partition(":")
         prefix, path = (f"{kind}:", path) if colon and kind in PATHS else ("", source)
         absolute[SOURCE] = source_of(prefix + os.path.join(folder, os.path.expanduser(path)))

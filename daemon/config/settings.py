@@ -183,8 +183,9 @@ class LearnerSettings:
     allow: tuple[str, ...] = setting(
         (),
         "what a job from the network may use of this machine: package.module:name to import,"
-        " folder:PATH, npz:PATH or csv:PATH to read, mnist-download to download that data set. The"
-        " job chooses the options of the code: allow only code that is safe with any options",
+        " folder:PATH, npz:PATH or csv:PATH to read, mnist-download, fashion-mnist-download or"
+        " cifar10-download to download that data set. The job chooses the options of the code:"
+        " allow only code that is safe with any options",
     )
     code: str = setting(
         "ask",

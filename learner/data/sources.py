@@ -13,7 +13,8 @@ page.
 
 Rules kept here:
 - no function here chooses samples to hold out, but a source's own test set is passed on;
-- nothing is downloaded unless the job allows it, and nothing is unpickled;
+- nothing is downloaded unless the job allows it;
+- nothing is unpickled but CIFAR-10's files, after torchvision has checked their MD5 sums;
 - a missing path, an empty class or an unreadable file raises LearnerError with advice.
 """
 
@@ -45,7 +46,7 @@ from learner.errors import LearnerError
 from learner.job import reasons, references
 from learner.job import settings as job
 from learner.job.columns import OwnTable
-from learner.job.data_sources import OWN, check_source
+from learner.job.data_sources import OWN, TORCHVISION, check_source
 
 NO_DATA = Message(
     "the job trains on each peer's own data, and this peer has none",
@@ -65,8 +66,13 @@ NEEDS_TABLE = Message(
     ),
     page="the study is for tables",
 )
-MNIST_MEAN = 0.1307
-MNIST_STD = 0.3081
+# For each of torchvision's data sets: its class, and the mean and deviation that normalise its
+# pixels. CIFAR-10 has round values, because one pair serves all three channels.
+PICTURE_SETS = {
+    "mnist": ("MNIST", 0.1307, 0.3081),
+    "fashion-mnist": ("FashionMNIST", 0.2860, 0.3530),
+    "cifar10": ("CIFAR10", 0.5, 0.25),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,8 +136,8 @@ def read(
         return _digits()
     if source == "two-moons":
         return _two_moons(data.options)
-    if source == "mnist":
-        return _mnist(data_dir, download=data.download)
+    if source in TORCHVISION:
+        return _torchvision(source, data_dir, download=data.download)
     if kind == "npz":
         return _npz(Path(path).expanduser(), preparation)
     if kind == "csv":
@@ -291,32 +297,41 @@ def _digits_table() -> Any:
     return numpy.column_stack([bunch.data, bunch.target])
 
 
-def _mnist(data_dir: str, *, download: bool) -> Raw:
-    """Read MNIST with torchvision from `data_dir`. It is downloaded only if `download` is true."""
-    datasets = imports.torchvision().datasets
+def _torchvision(source: str, data_dir: str, *, download: bool) -> Raw:
+    """Read one of torchvision's data sets from `data_dir`, or download it if that is allowed."""
+    class_name, mean, deviation = PICTURE_SETS[source]
+    dataset_class = getattr(imports.torchvision().datasets, class_name)
     root = Path(data_dir or ".").expanduser()
     try:
-        train = datasets.MNIST(root, train=True, download=download)
-        test = datasets.MNIST(root, train=False, download=download)
+        train = dataset_class(root, train=True, download=download)
+        test = dataset_class(root, train=False, download=download)
     except Exception as error:
-        looked = (root / "MNIST" / "raw").absolute()
+        looked = (root / TORCHVISION[source]).absolute()
         advice = "check the network, or" if download else "set data.download = true, or"
         raise LearnerError(
             "data",
             Message(
-                f"mnist could not be read from {looked} ({error})",
-                f"{advice} put the four idx-ubyte files there",
+                f"{source} could not be read from {looked} ({error})",
+                f"{advice} put its unpacked files there",
             ),
         ) from error
+    is_grey = train.data.ndim == 3
+
+    def normalised(pictures: Any) -> torch.Tensor:
+        """Convert uint8 [n, h, w] or [n, h, w, 3] to float32 [n, channels, h, w]."""
+        pixels = torch.as_tensor(pictures)
+        pixels = pixels.unsqueeze(1) if is_grey else pixels.permute(0, 3, 1, 2).contiguous()
+        return pixels.float().div_(255).sub_(mean).div_(deviation)
+
     return Raw(
-        _mnist_pixels(train.data), train.targets, _mnist_pixels(test.data), test.targets,
-        look=folders.Look(28, colours="grey"), normal=(MNIST_MEAN, MNIST_STD),
-    )  # fmt: skip
-
-
-def _mnist_pixels(pixels: torch.Tensor) -> torch.Tensor:
-    """Convert uint8 [n, 28, 28] to normalized float32 [n, 1, 28, 28]."""
-    return ((pixels.float() / 255 - MNIST_MEAN) / MNIST_STD).unsqueeze(1)
+        normalised(train.data),
+        torch.as_tensor(train.targets),
+        normalised(test.data),
+        torch.as_tensor(test.targets),
+        names=() if source == "mnist" else tuple(train.classes),  # a digit is its own name
+        look=folders.Look(train.data.shape[1], colours="grey" if is_grey else "rgb"),
+        normal=(mean, deviation),
+    )
 
 
 def _npz(path: Path, preparation: int) -> Raw:

@@ -17,7 +17,15 @@ from pathlib import Path
 from learner.job.references import is_code_reference
 
 OWN = "own"  # each peer's own data; a peer without data cannot train
-BUILT_IN = ("digits", "two-moons", "mnist", "none")  # their records never change
+# torchvision's data sets, each with the folder of its files below the setting `data.dir`.
+TORCHVISION = {
+    "mnist": "MNIST/raw",
+    "fashion-mnist": "FashionMNIST/raw",
+    "cifar10": "cifar-10-batches-py",
+}
+# Up to 0.6.0, an owner who typed one of these names meant a folder. It still does if there is one.
+MAY_BE_FOLDERS = ("fashion-mnist", "cifar10")
+BUILT_IN = ("digits", "two-moons", *TORCHVISION, "none")  # their records never change
 SOURCES = (*BUILT_IN, OWN)  # the sources that are just a name, without a path
 # The kinds of source that are followed by a path, as in folder:/data/scans.
 PATHS = ("folder", "npz", "csv")
@@ -43,9 +51,14 @@ BESIDE_PARTS = (
     "thumbs.db",
     "desktop.ini",
 )
-# An owner allows jobs to download MNIST by putting this name into the setting `learner.allow`. That
-# setting also lists code references, but no code reference looks like this name.
-DOWNLOAD = "mnist-download"
+# An owner allows jobs to download a data set by putting its name from here into `learner.allow`.
+# That setting also lists code references, but none looks like these names.
+DOWNLOADS = {source: f"{source}-download" for source in TORCHVISION}
+
+
+def is_source_name(text: str, folder: str | Path = "") -> bool:
+    """Whether an owner who types `text` in `folder` means one of SOURCES, and not a path."""
+    return text in SOURCES and not (text in MAY_BE_FOLDERS and Path(folder, text).is_dir())
 
 
 def source_of(text: str) -> str:
@@ -54,7 +67,7 @@ def source_of(text: str) -> str:
     """
     kind = text.partition(":")[0]
     # The text is a complete source already, or is empty.
-    if text in SOURCES or kind in PATHS or is_code_reference(text) or not text:
+    if is_source_name(text) or kind in PATHS or is_code_reference(text) or not text:
         return text
     path = Path(file_and_part(text)[0]).expanduser()
     suffixes = [suffix.lower() for suffix in path.suffixes]

@@ -31,7 +31,7 @@ from typing import Any
 from gossipd.bases.pin import Base
 from learner.job.algorithms import ALGORITHMS, QUASI_GLOBAL, Traits, those, traits_of
 from learner.job.brought_code import is_brought
-from learner.job.data_sources import DOWNLOAD, is_local
+from learner.job.data_sources import DOWNLOADS, is_local
 from learner.job.fields import FIELDS, Fields, averages_steps
 from learner.job.references import call, is_code_reference
 from learner.job.sections.data import AUGMENTATIONS, Data, Partition
@@ -523,13 +523,13 @@ class Job:
 
     def local_names(self, *, own_data: bool = False) -> tuple[str, ...]:
         """What this job would access on a peer's machine: code that it imports
-        (`package.module:name`), paths that it reads (`folder:PATH`), and the download of MNIST.
+        (`package.module:name`), paths that it reads (`folder:PATH`), and a data set's download.
         With `own_data` the peer has its own data source, and the job's is not used."""
         source = self.data.source
         may_be_code = self.model.name, self.algorithm.name, self.gossip.topology, self.robust.rule
         names = [name for name in may_be_code if is_code_reference(name) and not is_brought(name)]
         if is_local(source) and not own_data:
             names.append(source)
-        if source == "mnist" and self.data.download and not own_data:
-            names.append(DOWNLOAD)
+        if source in DOWNLOADS and self.data.download and not own_data:
+            names.append(DOWNLOADS[source])
         return tuple(names)

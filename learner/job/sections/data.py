@@ -26,12 +26,13 @@ class Data:
 
     source: str = setting(
         "digits",
-        "own (each peer's own data), digits (embedded), two-moons, mnist, none, folder:PATH (a"
+        "own (each peer's own data), digits (embedded), two-moons, mnist, fashion-mnist, cifar10,"
+        " none, folder:PATH (a"
         " folder of images per class), csv:PATH (a table: text, Excel or Parquet; data.columns says"
         " what its columns mean), npz:PATH, or package.module:factory (called with data.options;"
         " returns x, y or x, y, x_test, y_test, or a torch Dataset for training and perhaps one for"
         " tests)",
-        values_since={"own": 13},
+        values_since={"own": 13, "fashion-mnist": 23, "cifar10": 23},
     )
     target: str = setting(
         tasks.DEFAULT,

@@ -1,13 +1,17 @@
 import gzip
+import hashlib
+import pickle
 
 import numpy as np
 import pytest
 import torch
 from PIL import Image
 
+from learner import imports
 from learner.data import dataset as data
 from learner.data import sources
 from learner.errors import LearnerError
+from learner.job.data_sources import source_of
 from learner.job.settings import Data
 
 MADE = {}
@@ -226,8 +230,12 @@ def test_missing_mnist_files_are_reported_with_their_path(tmp_path):
     assert "data.download = true" in message
 
 
-def test_mnist_files_are_normalised(tmp_path):
-    raw = tmp_path / "MNIST" / "raw"
+@pytest.mark.parametrize(
+    ("source", "folder", "black"),
+    [("mnist", "MNIST", -0.1307 / 0.3081), ("fashion-mnist", "FashionMNIST", -0.286 / 0.353)],
+)
+def test_mnist_files_are_normalised(tmp_path, source, folder, black):
+    raw = tmp_path / folder / "raw"
     raw.mkdir(parents=True)
     for stem, count in (("train", 20), ("t10k", 10)):
         pixels = np.zeros((count, 28, 28), np.uint8)
@@ -237,9 +245,35 @@ def test_mnist_files_are_normalised(tmp_path):
             name = raw / f"{stem}-{kind}-ubyte"
             name.write_bytes(head + array.tobytes())
             name.with_suffix(".gz").write_bytes(gzip.compress(name.read_bytes()))
-    both = load("mnist", data_dir=tmp_path)
+    both = load(source, data_dir=tmp_path)
     assert (both.input_shape, len(both.y_train), len(both.y_test)) == ((1, 28, 28), 20, 10)
-    assert both.x_train[0, 0, 0, 0] == pytest.approx(-0.1307 / 0.3081)
+    assert both.x_train[0, 0, 0, 0] == pytest.approx(black)
+
+
+def test_cifar10_is_read_only_from_files_with_the_known_sums(tmp_path, monkeypatch):
+    red = np.zeros((20, 3 * 32 * 32), np.uint8)
+    red[:, : 32 * 32] = 255
+    batch = pickle.dumps({"data": red, "labels": [0, 1] * 10, "label_names": ["cat", "dog"]})
+    folder = tmp_path / "cifar-10-batches-py"
+    folder.mkdir()
+    (folder / "data_batch_1").write_bytes(batch)
+    assert str(folder) in failure("cifar10", data_dir=tmp_path)
+
+    cifar = imports.torchvision().datasets.CIFAR10
+    digest = hashlib.md5(batch).hexdigest()
+    for files in ("train_list", "test_list"):
+        monkeypatch.setattr(cifar, files, [("data_batch_1", digest)])
+    monkeypatch.setattr(cifar, "meta", cifar.meta | {"filename": "data_batch_1", "md5": digest})
+    both = load("cifar10", data_dir=tmp_path)
+    assert both.input_shape == (3, 32, 32)
+    assert both.x_train[0, :, 5, 7].tolist() == [2, -2, -2]
+
+
+def test_an_owners_folder_called_cifar10_stays_a_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert source_of("cifar10") == "cifar10"
+    (tmp_path / "cifar10").mkdir()
+    assert source_of("cifar10") == "folder:cifar10"
 
 
 def test_an_unknown_source_is_refused():

@@ -139,6 +139,7 @@ def test_a_job_with_code_that_is_not_allowed_is_accepted_but_not_run(job):
         (Job(data=Data("folder:data/../../private")), ["folder:data/../../private"]),
         (Job(data=Data("npz:~/notes.npz")), ["npz:~/notes.npz"]),
         (Job(data=Data("mnist", download=True)), ["mnist-download"]),
+        (Job(data=Data("cifar10", download=True)), ["cifar10-download"]),
     ],
 )
 def test_code_paths_and_downloads_need_the_owners_permission(job, named):

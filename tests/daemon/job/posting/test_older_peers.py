@@ -48,6 +48,8 @@ def test_every_setting_and_value_that_came_after_version_12_is_listed():
     ("job", "version", "unknown"),
     [
         (Job(), 12, []),
+        (Job(data=Data("cifar10")), 22, ["data.source=cifar10"]),
+        (Job(data=Data("fashion-mnist")), 22, ["data.source=fashion-mnist"]),
         (changed(training={"patience": 7}), 15, ["training.patience"]),
         (changed(training={"patience": 7}), 16, []),
         (changed(gossip={"wire": "sparse"}), 14, ["gossip.wire=sparse"]),
