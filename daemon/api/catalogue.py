@@ -26,6 +26,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.authors import NotAnAuthor
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.notice_forms import REMOVE
+from daemon.job.state.run_table import is_in_table
 from daemon.node import Node
 from gossipd.api.jobs import JobList, JobMembership, ListedJob
 from gossipd.api.parameters import DataSource, JobName, JobTable, JobToml, Priority, ScriptCommand
@@ -174,6 +175,7 @@ def _list_entry(job: LocalJob) -> ListedJob:
         "job": job.id,
         "name": job.name,
         "joined": job.is_trained,
+        "has_run_table": is_in_table(posted.job),
         "trainers": [local.name_of(peer) for peer in trainers],
         "author_name": author and local.name_of(author),
         "author_revoked": has_revoked_author(job),

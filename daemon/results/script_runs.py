@@ -121,6 +121,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         entry["name"] = name
         entry["config"] = without_credentials(config, is_config=True)
         entry["settings"] = settings
+        entry["local_steps"] = run.settings["training.local_steps"]
         entry["experiment"] = experiments.get(experiment)
         entry["repeat"] = repeats[run_kind]
         described.append(entry)

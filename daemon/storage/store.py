@@ -405,7 +405,7 @@ class Store:
 
     def overview(self, job: str, points: int) -> list[dict[str, Any]]:
         """Return the metrics of about `points` rounds, evenly spread over all stored rounds, the
-        oldest first. Rounds with an accuracy are preferred.
+        oldest first. Rounds with an evaluation are preferred.
         """
         span = "SELECT min(round), max(round) FROM rounds WHERE job = ?"
         first, last = self._db.read(span, (job,))[0]
@@ -413,15 +413,16 @@ class Store:
             return []
         width = max(1, math.ceil((last + 1 - first) / points))
         within = "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
-        with_accuracy = (
-            " AND CASE WHEN json_valid(data) THEN json_extract(data, '$.accuracy_after') END"
+        queries = [
+            f"{within} AND CASE WHEN json_valid(data) THEN json_extract(data, '$.{key}') END"
             " IS NOT NULL"
-        )
+            for key in ("accuracy_after", "test_loss", "reported")
+        ]
         metrics = []
-        # From each span of `width` rounds, take the last round with an accuracy, or else the last.
+        # From each span of `width` rounds, take the last round with such a key, or else the last.
         for start in range(first, last + 1, width):
             bounds = (job, start, start + width)
-            for query in (within + with_accuracy, within):
+            for query in (*queries, within):
                 if rows := _rounds(self._db.read(f"{query} ORDER BY round DESC LIMIT 1", bounds)):
                     metrics += rows
                     break

@@ -57,6 +57,7 @@ class ListedJob(JobStanding):
 
     job: Annotated[str, "the id of an added job; '' for the network's first job"]
     joined: Annotated[bool, "whether this peer trains it"]
+    has_run_table: Annotated[bool, "whether its runs are scripts', with a `row` each"]
     trainers: Annotated[list[str], "the names of the members that train it"]
     author_revoked: Annotated[bool, "whether its author is revoked: new members do not get it"]
     state: Annotated[str, "the state of training, as in train.status"]

@@ -34,6 +34,7 @@ class ScriptRun(TypedDict, total=False):
     versions: Annotated[list[str], "the `run` of each version as which it trained, oldest first"]
     state: Annotated[str, "finished, finished alone, replaced, or the current run's state"]
     round: Annotated[int, "its last round here"]
+    local_steps: Annotated[int, "the steps of a round, unless the round has `steps` of its own"]
     metrics: Annotated[
         dict[str, float],
         "the final figures of evaluate and peer.report, and train_loss; none unless it is finished",

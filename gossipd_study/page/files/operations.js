@@ -10,7 +10,7 @@ import { loadBokeh } from "./plots.js";
 import { regularly, startView } from "./shell.js";
 import { clock, duration, percent, plural, sentence, size } from "./words.js";
 
-const KEEPS_APPROVAL = "Leaving withdraws nothing: a study that you have approved goes on when you return. To end your approval, choose Withdraw under Study.";
+const KEEPS_APPROVAL = "Leaving withdraws nothing: a study that you have approved goes on when you return. To end your approval, choose Withdraw under Study (for scripts: Runs).";
 const CHARTS_MS = 3000;
 const MEMBERS_MS = 300;
 const PRIVACY_MS = 60_000;

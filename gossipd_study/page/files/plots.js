@@ -43,15 +43,16 @@ async function loadScripts() {
 
 /**
  * Make an empty plot of Bokeh.
- * @param {{ height: number, x: Unit, y: Unit, ticks?: number }} options
+ * @param {{ height: number, x: Unit, y: Unit, ticks?: number, isLog?: boolean }} options
  */
-export function newPlot({ height, x, y, ticks = 4 }) {
+export function newPlot({ height, x, y, ticks = 4, isLog = false }) {
   const plot = bokeh().Plotting.figure({
     height,
     sizing_mode: "stretch_width",
     tools: "",
     toolbar_location: null,
     x_axis_type: x === "time" ? "datetime" : "linear",
+    y_axis_type: isLog ? "log" : "linear",
     // Sizes that hardly differ would need many digits, so their axis begins at 0.
     y_range: new (bokeh().DataRange1d)(y === "bytes" ? { start: 0 } : {}),
     background_fill_color: colour("card"),
@@ -60,6 +61,8 @@ export function newPlot({ height, x, y, ticks = 4 }) {
     min_border_left: 46,
     min_border_right: x === "time" ? 26 : 12, // half of a label
   });
+  // The formatter of a log axis draws powers, and would not ask `tickLabels`.
+  if (isLog) plot.yaxes[0].formatter = new (bokeh().BasicTickFormatter)();
   styleAxis(plot.xaxes[0], x, ticks);
   styleAxis(plot.yaxes[0], y, ticks);
   for (const grid of [...plot.xgrids, ...plot.ygrids]) grid.grid_line_color = colour("grid");

@@ -5,18 +5,28 @@ import { thinned } from "./charts.js";
 import { card, folded, h, live, notes, table } from "./elements.js";
 import { select } from "./forms.js";
 import { bokeh, colour, loadBokeh, newPlot } from "./plots.js";
-import { differingSettings, mainMetrics, scoreText, shortSettingText } from "./script-record.js";
+import {
+  TRAIN_LOSS,
+  differingSettings,
+  mainMetrics,
+  scoreText,
+  shortSettingText,
+} from "./script-record.js";
 import { Rounds } from "./script-rounds.js";
 
 /**
  * @typedef {import("./script-record.js").Run} Run
  * @typedef {{ run: Run, colour: number }} Chosen
- * @typedef {{ row: number, colour: number, points: [number, number][] }} Curve
+ * @typedef {import("./script-rounds.js").Axis} Axis
+ * @typedef {{ row: number, colour: number, isPale: boolean, points: [number, number][] }} Curve
  */
 
 const HEIGHT_PX = 280;
 const MAX_DOTS = 30; // a curve with more points gets none
 const TABLE_ROWS = 50;
+const PALE_ALPHA = 0.4;
+const AXES = { round: "Round", step: "Step", second: "Time (s)" };
+const NOT_POSITIVE = "The log scale leaves out values of 0 or less";
 const NO_CHOICE = "Choose runs in the table to see their curves.";
 const NO_METRIC = "These runs have no curves. A script gives them with peer.step(loss=…), " +
   "peer.report or evaluate";
@@ -42,6 +52,10 @@ export class Curves {
   /** @type {Map<number, Rounds>} Of the chosen runs, by their numbers. */
   rounds = new Map();
   wantedMetric = "";
+  /** @type {Axis} */
+  axis = "round";
+  isLog = false;
+  addsTrainLoss = false;
   /** @type {{ lines: any, dots: any, view: Promise<any> } | null} */
   drawing = null;
   drawn = "";
@@ -49,11 +63,14 @@ export class Curves {
   constructor() {
     this.element.id = "curves";
     this.folded.addEventListener("toggle", () => this.draw());
-    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => {
-      this.drawing?.view.then((view) => view.remove());
-      this.drawing = null;
-      this.draw();
-    });
+    matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => this.drawAnew());
+  }
+
+  /** Replace the plot, whose colours and axes are fixed when it is made. */
+  drawAnew() {
+    this.drawing?.view.then((view) => view.remove());
+    this.drawing = null;
+    this.draw();
   }
 
   /** @param {Chosen[]} chosen */
@@ -74,9 +91,11 @@ export class Curves {
   draw() {
     const names = this.metricNames();
     const metric = names.includes(this.wantedMetric) ? this.wantedMetric : names[0];
-    const curves = this.chosen.map(({ run, colour }) => {
-      return { row: run.row, colour, points: this.roundsOf(run).points(metric) };
-    });
+    const offersTrainLoss = metric !== TRAIN_LOSS && names.includes(TRAIN_LOSS);
+    const curves = this.curvesOf(metric, { isPale: false });
+    if (offersTrainLoss && this.addsTrainLoss) {
+      curves.push(...this.curvesOf(TRAIN_LOSS, { isPale: true }));
+    }
     const canDraw = Boolean(bokeh()?.Plotting);
     const problems = this.chosen.flatMap(({ run }) => {
       const { problem } = this.roundsOf(run);
@@ -84,14 +103,28 @@ export class Curves {
     });
     if (this.chosen.length && !names.length && !problems.length) problems.push(NO_METRIC);
     if (!canDraw) problems.push(NO_LIBRARY);
+    if (this.isLog && curves.some(({ points }) => points.some(([, value]) => value <= 0))) {
+      problems.push(NOT_POSITIVE);
+    }
 
-    this.choice.show(names, metric);
+    this.choice.show(names, metric, offersTrainLoss);
     this.remarks.show(problems, this.chosen.length ? "" : NO_CHOICE);
     this.legend.show(names.length ? legendEntries(this.chosen, curves) : []);
     this.plot.hidden = !names.length || !canDraw;
     this.folded.hidden = !names.length;
-    if (this.folded.open) this.figures.show(curves);
-    if (!this.plot.hidden) this.drawLines(curves);
+    if (this.folded.open) this.figures.show(curves, this.axis);
+    if (!this.plot.hidden) this.drawLines(this.isLog ? curves.map(positivePart) : curves);
+  }
+
+  /**
+   * @param {string} metric
+   * @param {{ isPale: boolean }} style
+   * @returns {Curve[]}
+   */
+  curvesOf(metric, { isPale }) {
+    return this.chosen.map(({ run, colour }) => {
+      return { row: run.row, colour, isPale, points: this.roundsOf(run).points(metric, this.axis) };
+    });
   }
 
   /** The metrics that the chosen runs have curves of, in the order of the table of runs. */
@@ -107,15 +140,40 @@ export class Curves {
   /**
    * @param {string[]} names
    * @param {string} metric
+   * @param {boolean} offersTrainLoss
    */
-  drawChoice(names, metric) {
+  drawChoice(names, metric, offersTrainLoss) {
     if (!names.length) return null;
     const onchange = () => {
       this.wantedMetric = choice.value;
       this.draw();
     };
     const choice = select({ id: "metric", value: metric, onchange }, names);
-    return [h("label", { htmlFor: "metric" }, "Metric"), choice];
+    const axis = select({ id: "axis", value: this.axis }, Object.entries(AXES));
+    axis.addEventListener("change", () => {
+      this.axis = axis.value;
+      this.drawAnew();
+    });
+    return [
+      h(".row", h("label", { htmlFor: "metric" }, "Metric"), choice),
+      h(".row", h("label", { htmlFor: "axis" }, "Over"), axis),
+      this.checkbox("isLog", "log-scale", "Log scale"),
+      offersTrainLoss && this.checkbox("addsTrainLoss", "train-loss", "Training loss (pale)"),
+    ];
+  }
+
+  /**
+   * @param {"isLog" | "addsTrainLoss"} option
+   * @param {string} id
+   * @param {string} label
+   */
+  checkbox(option, id, label) {
+    const box = h("input", { id, type: "checkbox", checked: this[option] });
+    box.addEventListener("change", () => {
+      this[option] = box.checked;
+      this.drawAnew();
+    });
+    return h(".check", box, h("label", { htmlFor: id }, label));
   }
 
   /** @param {Curve[]} curves */
@@ -124,9 +182,10 @@ export class Curves {
     if (this.drawing && wanted === this.drawn) return;
     this.drawn = wanted;
     const lines = {
-      xs: curves.map(({ points }) => points.map(([round]) => round)),
+      xs: curves.map(({ points }) => points.map(([place]) => place)),
       ys: curves.map(({ points }) => points.map(([, value]) => value)),
       colour: curves.map((curve) => colour(`curve-${curve.colour}`)),
+      alpha: curves.map(({ isPale }) => (isPale ? PALE_ALPHA : 1)),
     };
     // Without a dot, a curve of one point could not be seen.
     const dotted = [...curves.keys()].filter((place) => curves[place].points.length <= MAX_DOTS);
@@ -134,38 +193,50 @@ export class Curves {
       x: dotted.flatMap((place) => lines.xs[place]),
       y: dotted.flatMap((place) => lines.ys[place]),
       colour: dotted.flatMap((place) => lines.xs[place].map(() => lines.colour[place])),
+      alpha: dotted.flatMap((place) => lines.xs[place].map(() => lines.alpha[place])),
     };
     if (this.drawing) {
       this.drawing.lines.data = lines;
       this.drawing.dots.data = dots;
     } else {
-      this.drawing = newDrawing(this.plot, lines, dots);
+      this.drawing = newDrawing(this.plot, lines, dots, this);
     }
   }
+}
+
+/** @param {Curve} curve */
+function positivePart(curve) {
+  return { ...curve, points: curve.points.filter(([, value]) => value > 0) };
 }
 
 /**
  * @param {HTMLElement} parent
  * @param {object} lineColumns
  * @param {object} dotColumns
+ * @param {{ axis: Axis, isLog: boolean }} axes
  */
-function newDrawing(parent, lineColumns, dotColumns) {
+function newDrawing(parent, lineColumns, dotColumns, { axis, isLog }) {
   const { ColumnDataSource, Plotting } = bokeh();
   const lines = new ColumnDataSource({ data: lineColumns });
   const dots = new ColumnDataSource({ data: dotColumns });
-  const plot = newPlot({ height: HEIGHT_PX, x: "count", y: "number", ticks: 6 });
+  const x = axis === "second" ? "number" : "count";
+  const plot = newPlot({ height: HEIGHT_PX, x, y: "number", ticks: 6, isLog });
   plot.x_range.range_padding = 0.02;
   plot.xaxes[0].setv({
-    axis_label: "round",
+    axis_label: AXES[axis].toLowerCase(),
     axis_label_text_color: colour("quiet"),
     axis_label_text_font_size: "12px",
     axis_label_text_font_style: "normal",
   });
   const color = { field: "colour" };
-  const lineStyle = { source: lines, line_color: color, line_width: 2 };
+  const alpha = { field: "alpha" };
+  const lineStyle = { source: lines, line_color: color, line_alpha: alpha, line_width: 2 };
   plot.multi_line({ field: "xs" }, { field: "ys" }, lineStyle);
-  plot.scatter({ field: "x" }, { field: "y" }, { source: dots, color, size: 4 });
-  return { lines, dots, view: Plotting.show(plot, parent) };
+  plot.scatter({ field: "x" }, { field: "y" }, { source: dots, color, alpha, size: 4 });
+  // A view that is removed leaves elements behind, so each has a parent of its own.
+  const holder = h("div");
+  parent.replaceChildren(holder);
+  return { lines, dots, view: Plotting.show(plot, holder) };
 }
 
 /**
@@ -204,13 +275,17 @@ function drawLegend(entries) {
   });
 }
 
-/** @param {Curve[]} curves */
-function drawFigures(curves) {
+/**
+ * @param {Curve[]} curves
+ * @param {Axis} axis
+ */
+function drawFigures(curves, axis) {
   const columns = curves.map(({ points }) => new Map(points));
-  const rounds = [...new Set(columns.flatMap((values) => [...values.keys()]))];
-  rounds.sort((one, other) => one - other);
-  const rows = thinned(rounds, TABLE_ROWS).map((/** @type {number} */ round) => {
-    return [round, ...columns.map((values) => scoreText(values.get(round)))];
+  const places = [...new Set(columns.flatMap((values) => [...values.keys()]))];
+  places.sort((one, other) => one - other);
+  const rows = thinned(places, TABLE_ROWS).map((/** @type {number} */ place) => {
+    return [place, ...columns.map((values) => scoreText(values.get(place)))];
   });
-  return table("Figures of the curves", ["Round", ...curves.map(({ row }) => `Run ${row}`)], rows);
+  const titles = curves.map(({ row, isPale }) => `Run ${row}${isPale ? ", training loss" : ""}`);
+  return table("Figures of the curves", [AXES[axis], ...titles], rows);
 }

@@ -29,6 +29,7 @@
  * @property {string} state
  * @property {number} round
  * @property {number} rounds
+ * @property {number} local_steps
  * @property {boolean} is_current
  * @property {boolean} is_finished
  * @property {boolean} has_model

@@ -7,9 +7,13 @@ import { TRAIN_LOSS } from "./script-record.js";
 
 /**
  * @typedef {import("./script-record.js").Run} Run
+ * @typedef {"round" | "step" | "second"} Axis
  *
  * @typedef {object} Round An entry of metrics.get.
  * @property {number} round
+ * @property {number} at
+ * @property {number | null} [round_s]
+ * @property {number} [steps]
  * @property {number | null} [loss]
  * @property {number | null} [test_loss]
  * @property {number | null} [accuracy_after]
@@ -22,6 +26,9 @@ const SPREAD_ROUNDS = 1000;
 export class Rounds {
   /** @type {Map<string, Map<number, number>>} By the table's name of a metric, and by round. */
   curves = new Map();
+  /** @type {Map<number, Pick<Round, "at" | "round_s" | "steps">>} By round. */
+  timings = new Map();
+  localSteps = 1;
   /** Why the rounds could not be read, or "". */
   problem = "";
   readFor = "";
@@ -31,6 +38,7 @@ export class Rounds {
   /** @param {Run} run */
   async update(run) {
     const wanted = `${run.run} ${run.is_finished}`;
+    this.localSteps = run.local_steps;
     try {
       // After a split of the network, a run may go back to an earlier round.
       const isStale = run.round < this.lastRound || this.addedRounds > MAX_ROUNDS;
@@ -38,6 +46,7 @@ export class Rounds {
       if (wanted !== this.readFor || isStale || isFarBehind) {
         const history = await wholeHistory(run);
         this.curves = new Map();
+        this.timings = new Map();
         this.addedRounds = 0;
         this.add(history);
       } else if (run.round > this.lastRound) {
@@ -58,6 +67,8 @@ export class Rounds {
   /** @param {Round[]} history The last round is stored twice, and the later value counts. */
   add(history) {
     for (const stored of history) {
+      const { round, at, round_s, steps } = stored;
+      if (!this.timings.has(round)) this.timings.set(round, { at, round_s, steps });
       /** @type {[string, number | null | undefined][]} */
       const metrics = [
         [TRAIN_LOSS, stored.loss],
@@ -68,17 +79,33 @@ export class Rounds {
       for (const [name, value] of metrics) {
         if (value == null) continue;
         const curve = this.curves.get(name) ?? new Map();
-        this.curves.set(name, curve.set(stored.round, value));
+        this.curves.set(name, curve.set(round, value));
       }
     }
   }
 
   /**
    * @param {string} metric
-   * @returns {[number, number][]} Rounds and values, in the order of the rounds.
+   * @param {Axis} axis
+   * @returns {[number, number][]} Places on the axis and values, in the order of the rounds.
    */
-  points(metric) {
-    return [...(this.curves.get(metric) ?? [])].sort(([one], [other]) => one - other);
+  points(metric, axis) {
+    const timings = [...this.timings].sort(([one], [other]) => one - other);
+    /** @type {[number, number][]} */
+    const points = [];
+    let step = 0;
+    let previousRound = 0;
+    let beganAt;
+    for (const [round, { at, round_s, steps }] of timings) {
+      beganAt ??= at - (round_s ?? 0);
+      // Rounds that were not read count with the steps of the next one.
+      step += (round - previousRound) * (steps ?? this.localSteps);
+      previousRound = round;
+      const places = { round, step, second: Number((at - beganAt).toFixed(3)) };
+      const value = this.curves.get(metric)?.get(round);
+      if (value !== undefined) points.push([places[axis], value]);
+    }
+    return points;
   }
 }
 

@@ -17,6 +17,8 @@ const HOME = "All studies";
 const VIEWS = { Study: "./", Operations: "operations.html" };
 
 let isStopped = false;
+// What the tab of the view "Study" is called for the shown job.
+let firstTab = "Study";
 
 function warn(text) {
   setText($("connection"), text);
@@ -70,6 +72,8 @@ export function startView(view, { onStatus, onOpen, onEvent, isOfUser = false })
     const shown = jobs.findIndex((job) => job.run === status.job?.run);
     const choices = jobs.map((job) => [job.job || job.name, job.name + (job.withdrawal ? ` (${job.withdrawal})` : job.unapproved ? " (waits for you)" : "")]);
     who.show(status.job ? status.name : "", choices, choices[shown]?.[0]);
+    firstTab = jobs[shown]?.has_run_table ? "Runs" : "Study";
+    setText(links[0], firstTab);
     await onStatus(status, jobs[shown]);
     warn("");
   };
@@ -116,7 +120,7 @@ function identity(name, jobs, shown) {
 
 function askToStop() {
   const text = "Nothing is lost, but the other sites may have to wait until you open gossipd again. " +
-    "Stopping withdraws nothing: a study that you have approved then goes on. To end your approval, choose Withdraw under Study. " +
+    `Stopping withdraws nothing: a study that you have approved then goes on. To end your approval, choose Withdraw under ${firstTab}. ` +
     "You need not stop it to close this page: it works in the background. Studies with other sites go on: stop each on its own page.";
   const act = async () => {
     await daemon.call("node.stop").catch((error) => {
