@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from cli.control import run_names
 from cli.control.command import Arguments, Commands, present, watchable
+from cli.control.run_table import TRAIN_LOSS
+from cli.control.script_metrics import own_metrics, rounds_with_metrics
 from cli.control.training import reported
 from cli.printable import printable
 from cli.tables import clock, number, percent, size, table
@@ -28,6 +30,10 @@ if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
     from gossipd.api.runs import DescribedRun
     from gossipd.api.training import MetricsHistory
+
+# A script's metrics are looked for in so many of the last rounds. --watch reads them each time.
+SEARCHED_ROUNDS = 3000
+OMITTED_ROUNDS = "Rounds between these are left out; --since 1 shows consecutive ones."
 
 
 def add_commands(commands: Commands) -> None:
@@ -133,27 +139,68 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
 
 def _show(target: Target, arguments: Arguments) -> None:
     params = {"since": arguments.since, "limit": arguments.limit}
+    selects_rounds = not arguments.json and not arguments.since and arguments.limit > 0
+
+    def fetch(run: str) -> MetricsHistory:
+        wanted = params | _run_parameter(run)
+        answer: MetricsHistory = call(target, "metrics.get", wanted)
+        if selects_rounds and answer.get("has_run_table"):  # older daemons lack the key
+            wanted["limit"] = max(arguments.limit, SEARCHED_ROUNDS)
+            answer = call(target, "metrics.get", wanted)
+        return answer
+
+    def one_table(answer: MetricsHistory) -> str:
+        history = answer["history"]
+        if not answer.get("has_run_table") or not history:
+            return metrics(answer)
+        shown = rounds_with_metrics(history, arguments.limit) if selects_rounds else history
+        text = _script_table(shown)
+        return text if shown == history[-len(shown) :] else f"{text}\n\n{OMITTED_ROUNDS}"
+
     if _is_one_run(arguments):
         run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
-        params |= _run_parameter(run)
-        present(lambda: call(target, "metrics.get", params), metrics, arguments)
+        present(lambda: fetch(run), one_table, arguments)
         return
     chosen = _chosen_runs(target, arguments)
 
     def ask() -> dict[str, Any]:
         runs = []
         for history in chosen:
-            rounds = call(target, "metrics.get", params | {"run": history.run})["history"]
+            answer = fetch(history.run)
+            rounds = answer["history"]
             about: dict[str, Any] = dict(history.described or {})
+            about["has_run_table"] = answer.get("has_run_table", False)
             runs.append(about | {"run": history.run, "label": history.label, "history": rounds})
         return {"runs": runs}
 
-    present(ask, _several, arguments)
+    def all_tables(answer: dict[str, Any]) -> str:
+        tables = [f"{run['label']}\n{one_table(run)}" for run in answer["runs"]]
+        return "\n\n".join(tables) or "no runs yet"
+
+    present(ask, all_tables, arguments)
 
 
-def _several(answer: dict[str, Any]) -> str:
-    """Format the tables of several runs, each below its label."""
-    return "\n\n".join(f"{run['label']}\n{metrics(run)}" for run in answer["runs"]) or "no runs yet"
+def _script_table(rows: list[StoredRound]) -> str:
+    """Format rounds of a script, with a column for each of its metrics, and no empty column."""
+    own = [own_metrics(row) for row in rows]
+    columns: list[tuple[str, list[Any]]] = [
+        ("ROUND", [row["round"] for row in rows]),
+        ("TIME", [clock(row["at"]) for row in rows]),
+        ("STEPS", [row.get("steps") for row in rows]),
+    ]
+    for name in dict.fromkeys(name for values in own for name in values):
+        cells = [number(values[name]) or "nan" if name in values else None for values in own]
+        columns.append((name, cells))
+    columns += [
+        (TRAIN_LOSS, [number(row.get("loss")) for row in rows]),
+        ("DISTANCE", [number(row["consensus_distance"], 3) for row in rows]),
+        ("MIXED", [_mixed(row) if row.get("merged") is None else "merge" for row in rows]),
+        ("TOOK", [_seconds(row["round_s"]) for row in rows]),
+        ("SENT", [size(row["bytes_sent"]) for row in rows]),
+    ]
+    filled = [(title, cells) for title, cells in columns if set(cells) != {None}]
+    lines = list(zip(*(cells for _, cells in filled), strict=True))
+    return table([title for title, _ in filled], lines)
 
 
 def metrics(answer: MetricsHistory) -> str:

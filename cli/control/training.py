@@ -69,7 +69,7 @@ def add_commands(commands: Commands) -> None:
         )  # fmt: skip
         nargs = "*" if name == "allow" else "+"
         command.add_argument("names", nargs=nargs, metavar="NAME", help="package.module:name,"
-            " folder:PATH, npz:PATH, csv:PATH or mnist-download")  # fmt: skip
+            " folder:PATH, npz:PATH, csv:PATH or a download such as mnist-download")  # fmt: skip
     train = commands.group("train", "show, pause or stop the training at this peer")
     for name, help, view in (
         ("status", "show the training at this peer and its neighbours", status),
@@ -146,6 +146,7 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         ("first weights", train.get("first_weights") or None),
         ("preparation", f"version {train['preparation']}" if train["preparation"] else None),
         ("data part", train["part"]),
+        ("unused data", _untrained_parts(train)),
         ("samples", train["samples"] or None),
         ("data changed", train.get("data_changed") or None),
         *(("data note", note) for note in train.get("data_notes") or ()),
@@ -161,6 +162,16 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
         *_time(train.get("time")),
         ("waiting", _waiting(train.get("waiting"))),
     ]
+
+
+def _untrained_parts(train: TrainProgress) -> str | None:
+    """Name the parts of the data set that no peer trains."""
+    ranges = train.get("untrained_parts")  # older daemons lack the key
+    if not ranges:
+        return None
+    names = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
+    noun = "part" if ranges[0][0] == ranges[-1][1] else "parts"
+    return f"no peer trains {noun} {', '.join(names)}; add peers, or lower partition.parts"
 
 
 def _round_time(train: TrainProgress) -> str | None:

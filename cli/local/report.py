@@ -12,6 +12,7 @@ import statistics
 from pathlib import Path
 from typing import Any
 
+from cli.control.run_table import main_metrics
 from cli.tables import number, percent, size, table
 from daemon.job.life import State
 from gossipd.client import USAGE, ControlError
@@ -23,27 +24,25 @@ MAX_WEIGHTS = 6
 FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}
 
 
-def report(summary: dict[str, Any]) -> str:
+def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
     """Format a table with one line for each peer, and a summary below it."""
     summary, notes = _with_unbiased_figures(summary)
     # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the neighbours'
     # models that did not arrive. OWN WEIGHT is the weight of a peer's own model in its average.
-    head = ("PEER", "ROUND", "LOSS", "ACCURACY", "TEST LOSS", "DISTANCE", "MISSED", "SENT",
-            "OWN WEIGHT", "WEIGHTS")  # fmt: skip
+    scores = _score_columns(summary["peers"], of_script=of_script)
+    head = ("PEER", "ROUND", *scores, "DISTANCE", "MISSED", "SENT", "OWN WEIGHT", "WEIGHTS")
     rows = [
         (
             peer["name"] + (" (malicious)" if peer["lies"] else ""),
             peer["round"],
-            number(peer["loss"]),
-            percent(peer["accuracy"]),
-            number(peer["test_loss"]),
+            *(cells[place] for cells in scores.values()),
             number(peer["consensus_distance"], 3),
             peer["missing"],
             size(peer["bytes_sent"]),
             number(peer["own_weight"]),
             _weights(peer["weights"]),
         )
-        for peer in summary["peers"]
+        for place, peer in enumerate(summary["peers"])
     ]
     # The line below the table. `words` has its phrases, and unknown values are left out.
     words = [f"{len(rows)} peers, {summary['rounds']} rounds in {summary['training_s']:.1f} s"]
@@ -68,6 +67,21 @@ def report(summary: dict[str, Any]) -> str:
         if peer.get("shortfall") and not peer["lies"]
     ]
     return "\n".join([table(head, rows), "", ", ".join(words), *notes, *shortfalls])
+
+
+def _score_columns(peers: list[dict[str, Any]], *, of_script: bool) -> dict[str, list[str | None]]:
+    """Return the peers' losses and scores by title. A script gets the columns that it fills."""
+    columns = {
+        "LOSS": [number(peer["loss"]) for peer in peers],
+        "ACCURACY": [percent(peer["accuracy"]) for peer in peers],
+        "TEST LOSS": [number(peer["test_loss"]) for peer in peers],
+    }
+    if not of_script:
+        return columns
+    reported = [peer["reported"] or {} for peer in peers]
+    for name in main_metrics({name: None for metrics in reported for name in metrics}):
+        columns[name] = [number(metrics.get(name)) for metrics in reported]
+    return {title: cells for title, cells in columns.items() if any(cells)}
 
 
 def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:

@@ -165,7 +165,7 @@ def run_local(
         check_outputs(png, export)
         summary = run(chosen, folder, export=export, limit_s=limit_s, data_dir=data_dir,
             quiet=as_json)  # fmt: skip
-        print(json.dumps(summary) if as_json else report(summary))
+        print(json.dumps(summary) if as_json else report(summary, of_script=job.trains_script))
         if png:
             draw(summary, png)
     except (PeerFailed, ControlError, TimeoutError) as error:

@@ -24,6 +24,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from cli.control.script_metrics import final_line
 from cli.launcher.display import Display
 from cli.launcher.foreground import Launcher, open_launcher, run_command
 from cli.launcher.leaving import after_interrupt
@@ -96,12 +97,22 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 is_done = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not is_done:
                     _let_others_finish(daemon, signals, display)
+        if code == 0 and not signals:
+            _show_final_metrics(daemon, display)
         # After Ctrl-C, tell the user how to go on.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
                 display.say(text)
         return code
+
+
+def _show_final_metrics(daemon: Daemon, display: Display) -> None:
+    """Print the metrics of the current run, if it is finished."""
+    with contextlib.suppress(ControlError):  # the script has succeeded all the same
+        for run in daemon.call("job.runs")["runs"]:
+            if run["is_current"] and (line := final_line(run)):
+                display.say(line)
 
 
 def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:

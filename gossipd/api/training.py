@@ -144,6 +144,9 @@ class TrainProgress(OwnProgress):
     waiting: Annotated[Waiting, "how much it waits for others"]
     time: Annotated[TimeUse | None, "its share in steps, bytes and plan; null without a job"]
     final_models: Annotated[FinalModels | None, "null before the end"]
+    untrained_parts: Annotated[
+        list[list[int]], "the data set's parts that no peer trains, as ranges [first, last] from 1"
+    ]
 
 
 class Influence(TypedDict):
@@ -254,4 +257,5 @@ class MetricsHistory(TypedDict):
     """The metrics of a run."""
 
     current: Annotated[TrainProgress, "the state of the current run"]
+    has_run_table: Annotated[bool, "whether the job's runs are scripts', with their own metrics"]
     history: Annotated[list[StoredRound], "the rounds that were asked for, oldest first"]

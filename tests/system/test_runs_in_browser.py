@@ -19,7 +19,7 @@ model.name = "script"
 training = {{rounds = {ROUNDS}, local_steps = 2, evaluate_every = 1}}
 """
 MARKUP = "<img src=x>"
-LINES = "window.Bokeh?.documents?.[0]?.roots()[0].renderers[0].data_source.data"
+LINES = "window.Bokeh?.documents?.at(-1)?.roots()[0].renderers[0].data_source.data"
 LABELS = "async ([ticks, unit]) => (await import('./plots.js')).tickLabels(ticks, unit)"
 NOON_MS = 1_798_804_800_000
 AXES = [
@@ -73,7 +73,7 @@ def with_many_runs(socket):
     socket.connect_to_server().on_message(to_page)
 
 
-def test_an_engineer_compares_three_runs_and_downloads_one(network):
+def test_an_engineer_compares_three_runs_and_downloads_one(network, capfd):
     folder = network.folder
     (folder / "job.toml").write_text(JOB)
     alice = network.start("alice")
@@ -82,6 +82,10 @@ def test_an_engineer_compares_three_runs_and_downloads_one(network):
         pass
     with training(folder, "lr=0.002"):
         pass
+    assert "gossipd run: run 2: " in capfd.readouterr().err
+    command = [*module_command("cli.gossipctl"), "--data-dir=alice", "metrics"]
+    titles = subprocess.check_output(command, cwd=folder, text=True).splitlines()[0].split()
+    assert {"loss", "train_loss"} <= set(titles)
     with browser() as chromium:
         window = chromium.open(alice.call("dashboard.open")["url"], timezone_id="UTC")
         page = window.page
@@ -111,6 +115,18 @@ def test_an_engineer_compares_three_runs_and_downloads_one(network):
         window.wait(f"{LINES}.xs.length === 2")
         final_losses = page.evaluate(f"{LINES}.ys.map((values) => values.at(-1))")
         assert final_losses == pytest.approx([runs[row]["metrics"]["loss"] for row in (2, 1)])
+        assert window.text("nav [aria-current]") == "Runs"
+        page.select_option("#axis", "second")
+        window.wait(f"{LINES}.xs[0].some((seconds) => seconds % 1)")
+        seconds = page.evaluate(f"{LINES}.xs[0]")
+        assert 0 < seconds[0] < seconds[-1] < LIMIT_S
+        page.select_option("#axis", "step")
+        window.wait(f"{LINES}.xs[0].at(-1) === {2 * ROUNDS}")
+        page.check("#log-scale")
+        page.check("#train-loss")
+        window.wait(f"{LINES}.xs.length === 4")
+        assert page.evaluate("Bokeh.documents.at(-1).roots()[0].y_scale.type") == "LogScale"
+        window.wait("Bokeh.documents.at(-1).is_idle")
         picture(window, "runs")
         assert_accessible(window)
 

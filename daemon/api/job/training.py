@@ -23,12 +23,14 @@ from typing import Annotated, Any, cast
 from daemon.advice.delays import hold_up, time_to_json, waiting_to_json
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, refused
+from daemon.job.life import State
 from daemon.job.local_job import LocalJob
 from daemon.job.training import preparation
+from daemon.job.training.data_part import untrained_parts
 from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.contributions import has_share
-from daemon.results.script_runs import rounds_of
+from daemon.results.script_runs import has_table, rounds_of
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.metrics import StoredRound
 from gossipd.api.parameters import RunName
@@ -97,6 +99,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
         "waiting": waiting_to_json(job),
         "time": time_to_json(job),
         "final_models": None,
+        "untrained_parts": _untrained_parts(job),
     }
     # Warn of a peer without progress, or of an unusually long wait.
     if delay := hold_up(job):
@@ -115,6 +118,22 @@ def progress_of(job: LocalJob) -> TrainProgress:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
     return answer
+
+
+def _untrained_parts(job: LocalJob) -> list[list[int]]:
+    """Return the first and last number of each range of parts that no peer trains."""
+    local = job.local
+    if job.posted is None or local.progress.part is None:
+        return []
+    table = local.overlay.members
+    if local.progress.state in (State.FINISHED, State.FINISHED_ALONE):
+        # The others may have left after their work.
+        records = [member.record for member in table.members()]
+    else:
+        absent = local.members.interrupted.keys() | job.left_out.members().keys()
+        records = [record for record in table.live() if record.peer_id not in absent]
+    gaps = untrained_parts(job.posted.job.partition.parts, records)
+    return [[gap.start + 1, gap.stop] for gap in gaps]
 
 
 def shares(job: LocalJob) -> dict[str, SiteShare]:
@@ -268,4 +287,8 @@ async def get(
         history = await job.local.store.in_thread(
             lambda: rounds_of(job.local.store, run, since=first, limit=bounded, before=end)
         )
-    return {"current": progress_of(job), "history": cast("list[StoredRound]", history)}
+    return {
+        "current": progress_of(job),
+        "has_run_table": has_table(job),
+        "history": cast("list[StoredRound]", history),
+    }

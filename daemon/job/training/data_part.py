@@ -11,6 +11,7 @@ Parts are numbered from 0 here, and from 1 in texts for users.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterable
 
 import trio
@@ -55,6 +56,14 @@ def free_part(parts: int, me: str, others: Iterable[Record], remembered: int) ->
     taken = {record.part for record in others if record.peer_id != me and record.part >= 0}
     candidates = [remembered, *range(parts)] if 0 <= remembered < parts else range(parts)
     return next((part for part in candidates if part not in taken), None)
+
+
+def untrained_parts(parts: int, members: Iterable[Record]) -> list[range]:
+    """Return the parts that none of these members trains, as ranges: there may be 100,000."""
+    taken = {record.part for record in members if record.learner and 0 <= record.part < parts}
+    bounds = [-1, *sorted(taken), parts]
+    gaps = [range(before + 1, after) for before, after in itertools.pairwise(bounds)]
+    return [gap for gap in gaps if gap]
 
 
 def must_yield(part: int, me: str, others: Iterable[Record]) -> bool:

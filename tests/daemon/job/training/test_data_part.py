@@ -1,6 +1,12 @@
 import pytest
 
-from daemon.job.training.data_part import PartImpossible, configured_part, free_part, must_yield
+from daemon.job.training.data_part import (
+    PartImpossible,
+    configured_part,
+    free_part,
+    must_yield,
+    untrained_parts,
+)
 from learner.job.settings import Partition
 
 A, B, C = ("a" * 52, "b" * 52, "c" * 52)
@@ -53,3 +59,9 @@ def test_of_two_equal_claims_the_lower_id_wins(record):
     assert must_yield(1, B, [record(A, part=1)])
     assert not must_yield(1, B, [record(C, part=1)])
     assert not must_yield(1, B, [record(B, part=1), record(A, part=0)])
+
+
+def test_parts_without_a_peer_are_found(record):
+    members = [record(A, part=1), record(B, part=-1), record(C, part=9)]
+    assert untrained_parts(5, members) == [range(1), range(2, 5)]
+    assert untrained_parts(1, [record(A, part=0)]) == []
