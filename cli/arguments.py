@@ -118,7 +118,7 @@ class _SetValue(argparse.Action):
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
     ) -> None:
         # --help should not wait for this import.
-        from gossipd.script.config_values import config_key, why_no_config
+        from gossipd.script.runs.config_values import config_key, why_no_config
 
         name, equals, value = text.partition("=")
         key = config_key(name)

@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from gossipd.inputs.model_file import Model
     from gossipd.parts import part, split
     from gossipd.peer import Peer
-    from gossipd.script.config import config
     from gossipd.script.protocol import NotRunning, Refused
+    from gossipd.script.runs.config import config
     from gossipd.starting import StartedDaemon, start
     from gossipd.totals import total
 

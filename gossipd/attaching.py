@@ -20,31 +20,31 @@ from typing import Any
 from gossipd.client import Target, laboratory_folder, locate
 from gossipd.exports.hugging_face import describe_to
 from gossipd.peer import Peer
-from gossipd.script.agreement import frozen_hashes_of, optional_properties_of, properties_of
-from gossipd.script.comparison import write_metrics
-from gossipd.script.connecting import connect_in_first_process, connect_to_learner
-from gossipd.script.connection import Attachment
-from gossipd.script.correctable import why_not_corrected
-from gossipd.script.correction import WholeTurnCorrection
-from gossipd.script.evaluations import Evaluations, Metrics, in_evaluation_mode
-from gossipd.script.first_model import check_first_model
-from gossipd.script.handshake import Hello, to_properties
-from gossipd.script.laboratory import Laboratory
-from gossipd.script.late_reports import LateReports
-from gossipd.script.momentum import has_nesterov_momentum
-from gossipd.script.optimizer_state import weight_states
-from gossipd.script.optimizers import MOMENTUM_KEYS, Optimizers
-from gossipd.script.plan import IS_FLOWER, JobTable, Planner
-from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import end_previous, is_alone, remember, take_place
+from gossipd.script.correction.correctable import why_not_corrected
+from gossipd.script.correction.gradients import WholeTurnCorrection
+from gossipd.script.hooks.optimizers import MOMENTUM_KEYS, Optimizers
+from gossipd.script.hooks.private_steps import PrivateTraining
+from gossipd.script.laboratory.attachment import Laboratory
+from gossipd.script.metrics.comparison import write_metrics
+from gossipd.script.metrics.evaluations import Evaluations, Metrics, in_evaluation_mode
+from gossipd.script.metrics.late_reports import LateReports
+from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization.momentum import has_nesterov_momentum
+from gossipd.script.optimization.optimizer_state import weight_states
+from gossipd.script.processes.process_peers import end_previous, is_alone, remember, take_place
+from gossipd.script.processes.ranks import Ranks, current_ranks
 from gossipd.script.protocol import (
     ChannelClosed,
     Refused,
 )
-from gossipd.script.ranks import Ranks, current_ranks
-from gossipd.script.runs import RunRequest, check_run_name
+from gossipd.script.runs.connecting import connect_in_first_process, connect_to_learner
+from gossipd.script.runs.finding import RunRequest, check_run_name
+from gossipd.script.runs.first_model import check_first_model
+from gossipd.script.runs.run_length import IS_FLOWER, JobTable, Planner
 from gossipd.script.terminal import say
-from gossipd.script.unfreezing import TrainedModel
+from gossipd.script.transport.connection import Attachment
+from gossipd.script.transport.handshake import Hello, to_properties
 
 
 def attach(

@@ -1,9 +1,10 @@
 """Defines `Peer`, the object that a training script gets from `gossipd.attach` and calls in its
 loop. It decides which of the script's steps count.
 
-A *turn* is the script's local training in one round. `gossipd.script.turns` exchanges the weights
-when a turn's steps are done. The *learner* is the daemon's process that mixes the script's weights
-with those of other peers. A *private* script trains with differential privacy (`gossipd.private`).
+A *turn* is the script's local training in one round. `gossipd.script.turns.driver` exchanges the
+weights when a turn's steps are done. The *learner* is the daemon's process that mixes the script's
+weights with those of other peers. A *private* script trains with differential privacy
+(`gossipd.private`).
 
 Rules kept here:
 - if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
@@ -28,24 +29,29 @@ from typing import Any
 
 from gossipd.client import laboratory_folder
 from gossipd.parts import part
-from gossipd.script.compiler import hide_methods, is_capturing
-from gossipd.script.connection import Attachment, Connection
-from gossipd.script.correction import WholeTurnCorrection
-from gossipd.script.end_warnings import EndWarnings
-from gossipd.script.evaluations import Evaluations, LateEvaluations, Metrics, in_evaluation_mode
-from gossipd.script.handover import Handover
-from gossipd.script.late_edits import LateEdits
-from gossipd.script.late_reports import LateReports
-from gossipd.script.later_steps import claim_steps, watch_later_steps
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.private_steps import PrivateTraining
-from gossipd.script.process_peers import forget
+from gossipd.script.correction.gradients import WholeTurnCorrection
+from gossipd.script.hooks.compiler import hide_methods, is_capturing
+from gossipd.script.hooks.later_steps import claim_steps, watch_later_steps
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.private_steps import PrivateTraining
+from gossipd.script.hooks.step_hooks import listen_to_steps, runs_hooks, weakly
+from gossipd.script.metrics.evaluations import (
+    Evaluations,
+    LateEvaluations,
+    Metrics,
+    in_evaluation_mode,
+)
+from gossipd.script.metrics.late_reports import LateReports
+from gossipd.script.model.late_edits import LateEdits
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.processes.process_peers import forget
+from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
-from gossipd.script.ranks import Ranks
-from gossipd.script.step_hooks import listen_to_steps, runs_hooks, weakly
+from gossipd.script.runs.end_warnings import EndWarnings
 from gossipd.script.terminal import say
-from gossipd.script.turns import Turns
-from gossipd.script.unfreezing import TrainedModel
+from gossipd.script.transport.connection import Attachment, Connection
+from gossipd.script.turns.driver import Turns
+from gossipd.script.turns.handover import Handover
 
 # Warn after this many calls of `step` without an optimizer step. By then, GradScaler's scale has
 # fallen by a factor of 10**30.

@@ -12,7 +12,7 @@ Rules kept here:
   computes the noise from them;
 - a record appears at most once in a step, so a private script must be a single process;
 - the optimizer's real steps are counted, no matter when the script calls `peer.step`. Each step is
-  checked before it is taken (`gossipd.script.private_steps`).
+  checked before it is taken (`gossipd.script.hooks.private_steps`).
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from torch.utils.data import DataLoader, Sampler
 
 from gossipd.attaching import attach as attach_plain
 from gossipd.peer import Peer
-from gossipd.script.private_steps import PrivateSteps, PrivateTraining, UnusedBatches
+from gossipd.script.hooks.private_steps import PrivateSteps, PrivateTraining, UnusedBatches
+from gossipd.script.hooks.step_hooks import weakly
 from gossipd.script.protocol import Message, Refused
-from gossipd.script.step_hooks import weakly
 
 # How many normally distributed numbers are drawn at a time: 16 MB.
 PORTION = 1 << 21

@@ -23,7 +23,7 @@ from numpy.typing import NDArray
 from gossipd.daemon import connect
 from gossipd.fixed_point import LARGEST, digits_of, floats_of
 from gossipd.printable import printable
-from gossipd.script.preemption import refuse_if_preempted
+from gossipd.script.processes.preemption import refuse_if_preempted
 from gossipd.script.terminal import say
 
 PIECE = 1 << 18  # the most integers in one call to the daemon, so that they fit into a request

@@ -25,9 +25,9 @@ from transformers import TrainerCallback, get_scheduler
 from gossipd.attaching import attach
 from gossipd.client import locate
 from gossipd.peer import Peer
-from gossipd.script.plan import goes_by_clock
-from gossipd.script.process_peers import is_alone
-from gossipd.script.ranks import current_ranks
+from gossipd.script.processes.process_peers import is_alone
+from gossipd.script.processes.ranks import current_ranks
+from gossipd.script.runs.run_length import goes_by_clock
 from gossipd.script.terminal import say
 from gossipd.trainers import evaluation
 from gossipd.trainers.run import (

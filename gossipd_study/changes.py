@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any
 
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from learner.job.settings import Job
 from learner.schema import as_table, flat
 

@@ -23,7 +23,7 @@ from gossipd.client import Target, call
 if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
     from gossipd.api.runs import DescribedRun
-    from gossipd.script.config_values import Config
+    from gossipd.script.runs.config_values import Config
 
 PAGE = 5000  # how many rounds are requested from the daemon at once
 # MLflow's limits: the metrics and the parameters in one request, and the length of a parameter's

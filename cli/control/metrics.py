@@ -310,7 +310,7 @@ def _write(target: Target, arguments: Arguments, histories: list[History]) -> No
             metric_export.to_tensorboard(history, folder if is_one else folder / history.folder)
         print(f"{rounds}; to see them: tensorboard --logdir {shell.quote(str(folder))}")
     else:
-        from gossipd.script.credentials import without_credentials
+        from gossipd.script.runs.credentials import without_credentials
 
         peer = call(target, "node.status")["name"]
         for history in histories:

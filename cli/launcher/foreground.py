@@ -14,7 +14,8 @@ no such signals.
 Rules kept here:
 - a handler only notes its signal, so none interrupts the start or the stop of a process;
 - the script gets each signal once: a second one would interrupt a handler that saves the model;
-- the script can tell that it is preempted (`gossipd.script.preemption`) before it is passed one;
+- the script can tell that it is preempted (`gossipd.script.processes.preemption`) before it is
+  passed one;
 - Ctrl-C is no preemption. The terminal sends it to the script, which decides what it means.
 """
 
@@ -36,7 +37,7 @@ from pathlib import Path
 from cli.launcher.display import Display, open_display
 from cli.launcher.guard import Guard, open_guard
 from gossipd.cores import script_thread_variables
-from gossipd.script.preemption import MARKER, SIGNAL_SPREAD_S
+from gossipd.script.processes.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes
 
 POLL_S = SIGNAL_SPREAD_S / 10  # adds little to the delay of a signal

@@ -20,7 +20,7 @@ from pathlib import Path
 from cli.launcher.guard import Guard
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
 from gossipd.printable import printable
-from gossipd.script.config_values import FRESH, SET
+from gossipd.script.runs.config_values import FRESH, SET
 from gossipd.system import processes
 from gossipd.trial.folders import shared_files_note
 from gossipd.trial.writes import WRITES, WRITES_LOG

@@ -34,7 +34,7 @@ from cli.peer.script_job import submit_job
 from daemon.job.life import State
 from gossipd.client import ControlError, Target, connection_errors
 from gossipd.daemon import Daemon
-from gossipd.script.config_values import FRESH, SET
+from gossipd.script.runs.config_values import FRESH, SET
 from learner.job.settings import Job
 
 # The states in which a daemon still takes part in the job.

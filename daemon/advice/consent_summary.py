@@ -45,7 +45,7 @@ from daemon.advice.consent import (
 )
 from gossipd.bases.pin import megabytes
 from gossipd.inputs.columns import UNSEEN
-from gossipd.script.config_values import config_in_words
+from gossipd.script.runs.config_values import config_in_words
 from learner.job.columns import group_column
 from learner.job.data_sources import OWN
 

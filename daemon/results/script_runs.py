@@ -46,7 +46,7 @@ from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
 from daemon.results.run_record import ENDS, read_record
 from daemon.storage.job_store import JobStore
 from gossipd.api.runs import DescribedRun, RunOwner
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from learner.job.settings import Job
 from learner.metadata.checkpoint_metadata import checkpoint_files
 from learner.schema import as_table, flat

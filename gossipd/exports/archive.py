@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
 
-from gossipd.script.frozen import CHUNK, memory_of
+from gossipd.script.model.frozen import CHUNK, memory_of
 from gossipd.system.names import is_name
 
 if TYPE_CHECKING:

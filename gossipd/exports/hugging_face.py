@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from gossipd.exports import archive
-from gossipd.script.names import INNER_ATTRIBUTES, unwrapped_name
+from gossipd.script.model.names import INNER_ATTRIBUTES, unwrapped_name
+from gossipd.script.model.tensors import Weights
 from gossipd.script.protocol import JsonChannel
-from gossipd.script.tensors import Weights
 from gossipd.script.terminal import say
 
 if TYPE_CHECKING:

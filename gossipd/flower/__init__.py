@@ -20,9 +20,9 @@ from gossipd.flower.clients import Config, client_of
 from gossipd.flower.node_config import partition_config
 from gossipd.flower.parameters import named
 from gossipd.flower.training import Training, rounds_of
-from gossipd.script.config import declared_config
-from gossipd.script.plan import for_flower, plan_fits
-from gossipd.script.process_peers import is_alone
+from gossipd.script.processes.process_peers import is_alone
+from gossipd.script.runs.config import declared_config
+from gossipd.script.runs.run_length import for_flower, plan_fits
 
 __all__ = ["run"]
 

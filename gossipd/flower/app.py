@@ -44,10 +44,10 @@ from gossipd.flower.server import Outcome, ServerRun
 from gossipd.flower.strategies import Strategy, left_out, private_wrapper
 from gossipd.flower.training import Training, rounds_of, signs_of_work
 from gossipd.parts import part
-from gossipd.script.config import declared_config
-from gossipd.script.plan import JobTable, for_flower
-from gossipd.script.process_peers import is_alone
+from gossipd.script.processes.process_peers import is_alone
 from gossipd.script.protocol import Refused
+from gossipd.script.runs.config import declared_config
+from gossipd.script.runs.run_length import JobTable, for_flower
 from gossipd.script.terminal import say
 
 # The name of the run if the app has no run config. `fit_job`, which sets the number of rounds, is

@@ -10,7 +10,7 @@ Each weight of that optimizer is *matched* to one of the exchanged arrays. The a
 weight before the first step, and the array that `fit` returns in that position must equal the
 weight after the last step. The second test tells equal arrays apart, such as biases of zeros. The
 matches are found in the *early fit*, which runs before the first round (`gossipd.flower.training`).
-Later fits are corrected by `gossipd.script.correction`, like any training script.
+Later fits are corrected by `gossipd.script.correction.gradients`, like any training script.
 
 Example: a client exchanges [weight, bias, running_mean], and both the bias and the running mean are
 zeros at first. So before the first step, the optimizer's bias has the *candidates* 1 and 2. After
@@ -35,13 +35,13 @@ import numpy as np
 
 from gossipd.flower.clients import Result
 from gossipd.flower.parameters import Array, Named
-from gossipd.script.correctable import why_not_corrected
-from gossipd.script.correction import GradientCorrection
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.ranks import current_ranks
-from gossipd.script.segments import Segments
-from gossipd.script.step_hooks import listen_to_steps
+from gossipd.script.correction.correctable import why_not_corrected
+from gossipd.script.correction.gradients import GradientCorrection
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.step_hooks import listen_to_steps
+from gossipd.script.processes.ranks import current_ranks
 from gossipd.script.terminal import say
+from gossipd.script.transport.segments import Segments
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -72,7 +72,7 @@ class _FitOptimizer:
 
 class FitCorrection:
     """Corrects the fits of one client. It implements
-    `gossipd.script.correction.WholeTurnCorrection`.
+    `gossipd.script.correction.gradients.WholeTurnCorrection`.
     """
 
     def __init__(self, *, why_off: str = "") -> None:

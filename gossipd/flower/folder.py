@@ -2,7 +2,7 @@
 run config. Flower itself is not imported.
 
 The *run config* is Flower's name for an app's hyperparameters. gossipd shares them as the config of
-an *experiment*, which is all runs with one set of values (`gossipd.script.config`).
+an *experiment*, which is all runs with one set of values (`gossipd.script.runs.config`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from gossipd.script.config import config
-from gossipd.script.config_values import Config, config_key, why_no_config
 from gossipd.script.protocol import Refused
+from gossipd.script.runs.config import config
+from gossipd.script.runs.config_values import Config, config_key, why_no_config
 from gossipd.script.terminal import say
 
 COMPONENTS = "[tool.flwr.app.components]"

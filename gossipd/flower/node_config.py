@@ -9,7 +9,7 @@ import re
 import tomllib
 
 from gossipd.parts import part
-from gossipd.script.config_values import Config, Value
+from gossipd.script.runs.config_values import Config, Value
 
 PARTITION_ID = "partition-id"
 # One KEY=VALUE pair. The value is in double quotes, in single quotes, or a word without spaces.

@@ -35,9 +35,9 @@ from gossipd.flower.clients import Result
 from gossipd.flower.correction import FitCorrection
 from gossipd.flower.parameters import Named, Parameters, named, shapes
 from gossipd.peer import Peer
-from gossipd.script.plan import USUAL_ROUNDS, JobTable, check_weighting
+from gossipd.script.metrics.record_count import CountedMetrics
 from gossipd.script.protocol import Refused
-from gossipd.script.record_count import CountedMetrics
+from gossipd.script.runs.run_length import USUAL_ROUNDS, JobTable, check_weighting
 from gossipd.script.terminal import say
 
 # The seconds between two reports of activity. A daemon reports a stall after 5 s without a step.

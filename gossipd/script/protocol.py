@@ -2,16 +2,16 @@
 
 The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
 *turn* is the script's local training in one round. A *segment* is a block of memory that both
-share. The *guard* discards steps that have made the model worse (`gossipd.script.outliers`).
+share. The *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`).
 
 Script and learner use a local socket, with one JSON object per line. The key `kind` names the
 message. On Windows, a message that passes file descriptors lists them in `handles`
 (`gossipd.system.channels`).
 
-Tensors are in shared memory (`gossipd.script.segments`).
+Tensors are in shared memory (`gossipd.script.transport.segments`).
 
 Messages from the script:
-- hello: see `gossipd.script.handshake`;
+- hello: see `gossipd.script.transport.handshake`;
 - folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
 - ready: the initial weights are in the segment `model`;
 - step: a report of progress. `steps` is the number of steps of the turn that are done;
@@ -20,7 +20,7 @@ Messages from the script:
   trains during an exchange. It has the field `ends`;
 - written: the answer to `write`. `gradient` is true if the mean gradient was written too;
 - undone: the answer to `undo`;
-- figures: the answer to `evaluate` (`gossipd.script.evaluations`).
+- figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
 
 The fields of `done`:
 - `steps`: the number of steps in the turn. It may be 0 if `ends` is true;
@@ -42,11 +42,11 @@ The fields of `done`:
   repaired, and 'unknown' if a suspicion stayed undecided.
 
 Messages from the learner:
-- welcome, with the segments: see `gossipd.script.handshake`;
+- welcome, with the segments: see `gossipd.script.transport.handshake`;
 - refuse: the learner does not accept the script, and `reason` says why;
-- turn: train one turn. `gossipd.script.requests.Turn` explains each field;
+- turn: train one turn. `gossipd.script.transport.requests.Turn` explains each field;
 - write: write the weights to the segment `model`. This follows a `done` with at least one step.
-  `gossipd.script.requests.Snapshot` explains the fields;
+  `gossipd.script.transport.requests.Snapshot` explains the fields;
 - undo: sent in place of `write` if the learner rejects the turn (`learner.script.outliers`);
 - evaluate: evaluate the model;
 - pause, resume: the owner pauses or resumes the training;

@@ -17,7 +17,7 @@ from cli.control.run_names import find_run, listed_runs
 from cli.printable import printable, printable_answer
 from gossipd.api.releases import has_key
 from gossipd.client import MAX_TIMEOUT_S, REFUSED, ControlError, Target, call
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from gossipd.tasks import DEFAULT, Task, task_named
 
 if TYPE_CHECKING:

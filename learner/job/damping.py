@@ -20,7 +20,7 @@ from learner.job.forms import MixingRow
 
 SGD = "sgd"
 ADAPTIVE = "adaptive"  # also SGD with weights that the outer momentum does not reach
-KINDS = ("", SGD, ADAPTIVE)  # of optimizers, as `gossipd.script.step_scale` reports them
+KINDS = ("", SGD, ADAPTIVE)  # of optimizers, as `gossipd.script.correction.step_scale` reports them
 MIN_DAMPING = 0.1
 # The constants below were chosen on tasks like the first ones of `benchmarks.quality`.
 DAMPING_SPEED = 0.3

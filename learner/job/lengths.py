@@ -2,7 +2,7 @@
 
 The *length* is the number of rounds and the local steps in each round (LENGTH_KEYS). If the job's
 file leaves out one of these keys, the key is *open*, and the script may choose it
-(`gossipd.script.plan`).
+(`gossipd.script.runs.run_length`).
 
 `Job.length_keys` lists the keys that the file has set. For a job that has been submitted to the
 network, it is None: such a job has values for all keys, and does not show where they came from. No

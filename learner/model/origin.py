@@ -20,7 +20,7 @@ from typing import Any
 
 import torch
 
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from learner.job.settings import Job
 from learner.metadata.model_figures import LAST
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 
-from gossipd.script.names import WRAPPERS, compared_name
+from gossipd.script.model.names import WRAPPERS, compared_name
 
 # opacus and Lightning Fabric have wrappers, too.
 PREFIXES = (*WRAPPERS, "_module.", "_forward_module.")

@@ -71,9 +71,10 @@ class Layout:
     """Whether earlier releases would choose other personal layers."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
     """A script's tensor names in its model's state_dict. `entries` has the names that peers compare
-    (`gossipd.script.names.compared_name`)."""
+    (`gossipd.script.model.names.compared_name`)."""
     rest: Mapping[str, Mapping[str, Any]] = field(default_factory=dict, compare=False)
-    """What else an export of a script's model needs (`gossipd.script.tensors.StateExtras`)."""
+    """What else an export of a script's model needs
+    (`gossipd.script.model.tensors.StateExtras`)."""
 
     @classmethod
     def of(

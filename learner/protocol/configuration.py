@@ -84,7 +84,7 @@ class Configured:
     test_groups: int = 0  # the number of held-out groups (such as patients), or else of records
     data_since: int = 0  # the round after which the data last changed in this run, or 0
     data_changed: str = ""  # describes that change for the owner, or is ''
-    frozen: str = ""  # the digest of the frozen weights (`gossipd.script.frozen`)
+    frozen: str = ""  # the digest of the frozen weights (`gossipd.script.model.frozen`)
     # For a script: a separate digest of each fact about its data (`tensors.meaning`).
     meaning: str = ""
     # Whether versions 2 and 3 of the preparation give different pixels.

@@ -25,7 +25,7 @@ import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
 
-from gossipd.script import frozen
+from gossipd.script.model import frozen
 
 # The largest description, in bytes. A description of 100,000 tensors takes about 5 MB.
 MAX_BYTES = 16 << 20
@@ -69,7 +69,7 @@ def meaning(facts: Facts, marks: Sequence[str]) -> str:
 
     The result has entries 'hash of the name=hash of the value', separated by spaces.
 
-    `marks` are the full hashes of a script's frozen weights (`gossipd.script.frozen`). Peers
+    `marks` are the full hashes of a script's frozen weights (`gossipd.script.model.frozen`). Peers
     compare these separately, so here it only matters whether there are any. If there are neither
     optional facts nor `marks`, the result is '', and peers compare the `digest` instead.
     """

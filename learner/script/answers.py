@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 from dataclasses import replace
 
-from gossipd.script.evaluations import unpack_predictions
+from gossipd.script.metrics.evaluations import unpack_predictions
 from gossipd.script.protocol import Message
 from gossipd.tasks import Task
 from learner.training.evaluation import Evaluation

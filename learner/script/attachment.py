@@ -17,8 +17,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn
 
-from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import JsonChannel
+from gossipd.script.transport.handshake import Hello, Welcome
 from learner.aggregation.mean import finite_rows
 from learner.errors import LearnerError
 from learner.job.settings import Job

@@ -2,10 +2,10 @@
 
 A *script* is the owner's own training program, and a *turn* is its local steps between two
 exchanges of models. With `training.round_s`, the script ends its turn when the time is over
-(`gossipd.script.by_clock`), so a fast peer takes more steps than a slow peer. To balance this,
-`ScriptTrainer` multiplies each turn's change of the weights by a factor that this module computes.
-The result is as if all peers had taken the same number of steps, the *effective steps*
-(`learner.job.pace`).
+(`gossipd.script.optimization.by_clock`), so a fast peer takes more steps than a slow peer. To
+balance this, `ScriptTrainer` multiplies each turn's change of the weights by a factor that this
+module computes. The result is as if all peers had taken the same number of steps, the *effective
+steps* (`learner.job.pace`).
 
 A turn can be cut short, for example when the script ends. Its factor is then limited to the factor
 of a full-length turn, so that a few steps are not blown up to a whole round's update.
@@ -18,8 +18,8 @@ from dataclasses import dataclass
 from statistics import median_high
 
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.handshake import Hello
 from gossipd.script.protocol import Message
+from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.job import pace
 
@@ -50,8 +50,8 @@ class Scaling:
 
     stretch: float = 1.0  # the learner multiplies the turn's change of the weights by this factor
     # The last two fields are for a script with quasi-global momentum m
-    # (`gossipd.script.momentum.QuasiGlobalMomentum.rescale`). Before the stretch, the script moves
-    # its weights by −carry · m · (the sum of the turn's learning rates).
+    # (`gossipd.script.optimization.momentum.QuasiGlobalMomentum.rescale`). Before the stretch, the
+    # script moves its weights by −carry · m · (the sum of the turn's learning rates).
     carry: float = 0.0
     counts: float = 1.0  # how many effective steps each real step stands for
 

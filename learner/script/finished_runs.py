@@ -19,7 +19,7 @@ from pathlib import Path
 
 import torch
 
-from gossipd.script.handshake import Hello
+from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.settings import Job
 from learner.metadata.checkpoint_contents import TRAINING_STATE

@@ -2,8 +2,8 @@
 
 A *script* is the owner's own training program. When it connects to the learner, it sends a *hello*
 that describes it. The learner refuses the script, or answers with a *welcome* and perhaps with
-warnings. `gossipd.script.handshake` has the fields of both messages. This module compares the hello
-with the job's settings; `learner.script.run_model` checks the script's model.
+warnings. `gossipd.script.transport.handshake` has the fields of both messages. This module compares
+the hello with the job's settings; `learner.script.run_model` checks the script's model.
 
 The *correction* is what the algorithm `scaffold` adds to each gradient against client drift. A
 *private* job trains with differential privacy.
@@ -14,9 +14,9 @@ from __future__ import annotations
 import os
 
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import VERSION, Message
-from gossipd.script.segments import released_names, segment_names
+from gossipd.script.transport.handshake import Hello, Welcome
+from gossipd.script.transport.segments import released_names, segment_names
 from learner.errors import LearnerError
 from learner.job.algorithms import QUASI_GLOBAL, SCAFFOLD
 from learner.job.plans import may_have_plan

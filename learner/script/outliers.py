@@ -5,8 +5,8 @@ privacy.
 
 A *turn* is the script's local steps between two exchanges. To *hold back* a turn is to discard it,
 so that its round has no steps. The script judges its own steps by their losses or gradients
-(`gossipd.script.outliers`). The learner reports those findings to the owner, and holds back the
-turns that it can judge by itself.
+(`gossipd.script.guard.outliers`). The learner reports those findings to the owner, and holds back
+the turns that it can judge by itself.
 
 Rules kept here:
 - a turn that is not finite is held back;
@@ -32,8 +32,8 @@ import torch
 
 from gossipd.messages import NO_MESSAGE
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.evidence import GROSS_CHANGE, MAX_RATIO, is_extreme
-from gossipd.script.evidence_without_loss import MIN_CHANGE, RECENT_TURNS
+from gossipd.script.guard.evidence import GROSS_CHANGE, MAX_RATIO, is_extreme
+from gossipd.script.guard.evidence_without_loss import MIN_CHANGE, RECENT_TURNS
 from gossipd.script.protocol import Message
 from learner.training.local_training import State
 from learner.training.outliers import CHECK_DATA, TURN_OFF

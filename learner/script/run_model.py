@@ -25,8 +25,8 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from gossipd.script import frozen
-from gossipd.script.handshake import Hello, Properties, to_properties
+from gossipd.script.model import frozen
+from gossipd.script.transport.handshake import Hello, Properties, to_properties
 from learner.errors import LearnerError
 from learner.job.algorithms import SCAFFOLD
 from learner.job.plans import may_have_plan
@@ -79,7 +79,7 @@ class RunModel:
         self.properties: Properties = {}
         """What must be equal at all peers besides the layout, as the first script said it."""
         self.frozen_hashes: tuple[str, ...] = ()
-        """The hashes of its frozen weights (`gossipd.script.frozen`)."""
+        """The hashes of its frozen weights (`gossipd.script.model.frozen`)."""
         self.optimizer: dict[str, str] = {}
         """The settings of its optimizers."""
         self.has_weights = False  # whether the shared memory has been filled with weights

@@ -25,8 +25,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import ChannelClosed, JsonChannel, Message
+from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.system import channels, local_connections
 from learner.errors import LearnerError
 from learner.script.greeting import read_hello

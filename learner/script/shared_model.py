@@ -21,9 +21,9 @@ import safetensors
 import torch
 from torch import Tensor, nn
 
-from gossipd.script.handshake import Hello
-from gossipd.script.names import compared_name
-from gossipd.script.segments import BYTES_PER_VALUE, Segments, segment_names
+from gossipd.script.model.names import compared_name
+from gossipd.script.transport.handshake import Hello
+from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments, segment_names
 from gossipd.system.shared_memory import new_segment
 from learner.errors import LearnerError
 from learner.metadata.checkpoint_metadata import checkpoint_files
@@ -41,7 +41,7 @@ class SharedModel:
     """The model `x` in shared memory, float32 [1, d]."""
 
     def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
-        """Create the segments (`gossipd.script.segments`).
+        """Create the segments (`gossipd.script.transport.segments`).
 
         `has_delay` is true if the script may train during an exchange, and `corrects` is true if
         the job corrects gradients. Raises LearnerError (model) if there is too little memory.

@@ -47,9 +47,9 @@ import torch
 from torch import Tensor, nn
 
 from gossipd.messages import Message as OwnerMessage
-from gossipd.script.buckets import norms
+from gossipd.script.model.buckets import norms
+from gossipd.script.model.tensors import distance
 from gossipd.script.protocol import Message
-from gossipd.script.tensors import distance
 from learner.aggregation.mean import finite_rows
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError

@@ -35,7 +35,7 @@ import torch
 
 from gossipd.messages import NO_MESSAGE, Message
 from gossipd.private import Secret
-from gossipd.script import frozen
+from gossipd.script.model import frozen
 from learner import algorithms
 from learner.algorithms.by_clock import RoundClock
 from learner.algorithms.finishing import Finishes, finish

@@ -32,7 +32,7 @@ from gossipd.inputs.limits import beyond_memory
 from gossipd.inputs.networks import WEIGHT_BYTES
 from gossipd.inputs.site_intercepts import at_site
 from gossipd.messages import Message
-from gossipd.script.frozen import hash_tensor
+from gossipd.script.model.frozen import hash_tensor
 from learner import seeds
 from learner.aggregation.distances import exact_norm
 from learner.aggregation.mean import exact_sum
@@ -273,8 +273,9 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
 
 def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     """Hash each weight that `model.trained` freezes, and each buffer of the frozen layers that is
-    not exchanged (`gossipd.script.frozen`). A base needs no marks, because the job has its digest.
-    A job that freezes as earlier releases did (`freezes_as_released`) has no marks of buffers.
+    not exchanged (`gossipd.script.model.frozen`). A base needs no marks, because the job has its
+    digest. A job that freezes as earlier releases did (`freezes_as_released`) has no marks of
+    buffers.
     """
     if not job.model.freezes:
         return ()

@@ -3,7 +3,8 @@
 For each round, `learner.algorithms.scaffold` supplies a `Correction` with two vectors. Its
 `gradient` is added to the gradient of every step, against client drift. Its `lookahead`, the step
 of an outer momentum, is added to the weights once. In return, the algorithm needs the mean of the
-round's uncorrected gradients. Training scripts do the same in `gossipd.script.correction`.
+round's uncorrected gradients. Training scripts do the same in
+`gossipd.script.correction.gradients`.
 """
 
 from __future__ import annotations

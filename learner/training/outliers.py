@@ -1,7 +1,7 @@
 """Skips batches that would wreck the model (`training.guard`), in one peer's built-in trainer.
 
 A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
-is covered. Scripts take their steps themselves: see `gossipd.script.outliers`.
+is covered. Scripts take their steps themselves: see `gossipd.script.guard.outliers`.
 
 Theory of operation. A gradient far larger than the recent ones is suspicious. The trainer then
 *rehearses* its next steps twice, with and without that batch, and undoes both tries. The batch
@@ -35,8 +35,14 @@ import torch
 from torch import Tensor
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
-from gossipd.script.evidence import JUMP, MIN_SCALE, RECENT_STEPS, WATCHED_STEPS, are_far_apart
-from gossipd.script.running_statistics import running_statistics
+from gossipd.script.guard.evidence import (
+    JUMP,
+    MIN_SCALE,
+    RECENT_STEPS,
+    WATCHED_STEPS,
+    are_far_apart,
+)
+from gossipd.script.guard.running_statistics import running_statistics
 
 if TYPE_CHECKING:
     from learner.training.trainer import Trainer
@@ -215,7 +221,7 @@ class BatchGuard:
 def _is_worse(losses: list[float], others: list[float], suspected: float) -> bool:
     """Return whether most `losses` are clearly above the `others`. A majority is needed, because a
     single batch may have a bad record itself. If the loss can be negative, it must also be far from
-    `suspected`, the loss of the suspected batch (as in `gossipd.script.evidence`).
+    `suspected`, the loss of the suspected batch (as in `gossipd.script.guard.evidence`).
     """
     is_loss_positive = min(others) > 0
     worse = sum(

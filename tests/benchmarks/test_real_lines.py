@@ -13,7 +13,7 @@ from benchmarks.real_lines.lines import upload_mbit
 from benchmarks.real_lines.report import best_of, check, print_report
 from benchmarks.real_lines.runs import FLOWER, GOSSIPD, Figures, Run, record
 from benchmarks.real_lines.tasks import MODELS, TASKS, model_bytes
-from gossipd.script.step_hooks import hook_steps
+from gossipd.script.hooks.step_hooks import hook_steps
 
 RUN = Run(GOSSIPD, "four", "words", 1000, 100.0, 1)
 CURVE = [(50.0, 70.0), (120.0, 78.0)]

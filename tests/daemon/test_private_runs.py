@@ -14,7 +14,7 @@ from daemon.job.privacy.leak_meter import RESULT
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.storage.stale_state import EPSILON_UNKNOWN
 from daemon.storage.store import PrivateSteps
-from gossipd.script.private_steps import PrivateTraining
+from gossipd.script.hooks.private_steps import PrivateTraining
 from learner.job.reading import job_from_table
 from learner.job.settings import Model, Optimizer, Privacy, Robust, Training
 from learner.metadata.checkpoint_metadata import checkpoint_files

@@ -14,7 +14,7 @@ from torch.utils.data import DataLoader, TensorDataset
 import gossipd
 import gossipd.private
 from daemon.storage.store import PrivateSteps
-from gossipd.script.private_steps import PrivateTraining
+from gossipd.script.hooks.private_steps import PrivateTraining
 from learner.job.reading import job_from_table
 from learner.privacy import budget
 from tests.gossipd.conftest import Script
@@ -38,7 +38,7 @@ def quick_epsilon(monkeypatch):
     monkeypatch.setattr(
         budget, "_epsilon", lambda history, delta: sum(r / n * count for n, r, count in history)
     )
-    monkeypatch.setattr("gossipd.script.connection.REPORT_INTERVAL_S", 0.01)
+    monkeypatch.setattr("gossipd.script.transport.connection.REPORT_INTERVAL_S", 0.01)
 
 
 def job(privacy=(), **training):

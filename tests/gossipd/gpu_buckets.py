@@ -5,10 +5,10 @@ import torch
 from torch import nn
 
 from benchmarks.helpers.device_counts import count_round
-from gossipd.script.correction import GradientCorrection
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.ranks import Ranks
-from gossipd.script.tensors import Tensors, dimension
+from gossipd.script.correction.gradients import GradientCorrection
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.tensors import Tensors, dimension
+from gossipd.script.processes.ranks import Ranks
 from tests.fake_gpu import NAME
 
 

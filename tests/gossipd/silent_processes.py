@@ -6,7 +6,7 @@ import torch
 from torch import distributed, nn
 
 import gossipd
-from gossipd.script.tensors import local_part
+from gossipd.script.model.tensors import local_part
 
 distributed.init_process_group("gloo")
 torch.manual_seed(0)

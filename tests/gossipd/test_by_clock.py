@@ -11,8 +11,8 @@ from torch import nn
 import gossipd
 from daemon.job.posting.older_peers import unknown_to
 from daemon.job.round.paces import Paces
-from gossipd.script import by_clock
-from gossipd.script.handshake import Hello
+from gossipd.script.optimization import by_clock
+from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.imports import torchvision
 from learner.job import pace

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 import gossipd
-from gossipd.script import handshake
+from gossipd.script.transport import handshake
 from learner.job.reading import job_from_table
 from learner.script.trainer import ScriptTrainer
 

@@ -82,7 +82,7 @@ def test_a_restarted_learner_knows_that_the_script_has_ended(learner, training, 
 
 
 def test_what_an_older_daemon_cannot_do_is_told(learner, training, monkeypatch, capsys):
-    from gossipd.script.handshake import Welcome
+    from gossipd.script.transport.handshake import Welcome
 
     to_message = Welcome.to_message
 
@@ -180,7 +180,7 @@ def test_only_a_script_without_an_error_has_trained_all_that_it_wanted(last, end
     """After an error, the daemon waits for another script."""
     code = f"""
 import sys
-from gossipd.script.process_peers import remember, take_place
+from gossipd.script.processes.process_peers import remember, take_place
 
 class Peer:
     def end(self):

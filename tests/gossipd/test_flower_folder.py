@@ -11,7 +11,7 @@ from cli.script_command import script_command
 from gossipd.flower.__main__ import main
 from gossipd.flower.folder import read_folder, shared_run_config
 from gossipd.flower.node_config import parse_node_config
-from gossipd.script.config_values import SET
+from gossipd.script.runs.config_values import SET
 from learner.protocol.messages import AwaitScript, RunLocal
 from learner.schema import SchemaError
 
@@ -100,7 +100,7 @@ def main(grid, context):
 
 @pytest.fixture(autouse=True)
 def own_config(monkeypatch):
-    config = import_module("gossipd.script.config")
+    config = import_module("gossipd.script.runs.config")
     monkeypatch.setattr(config, "_declared", config.DeclaredConfig())
     monkeypatch.setenv(config.INHERITED, "")
 

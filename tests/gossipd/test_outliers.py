@@ -10,8 +10,9 @@ from torch import nn
 
 import gossipd
 from daemon.job.posting.older_peers import unknown_to
-from gossipd.script import by_clock, evidence, signals
-from gossipd.script.connection import Connection
+from gossipd.script.guard import evidence, signals
+from gossipd.script.optimization import by_clock
+from gossipd.script.transport.connection import Connection
 from learner.job.reading import job_from_table
 from learner.script.attachment import AttachedScript
 from learner.script.outliers import TurnGuard

@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.names import compared_name
+from gossipd.script.model.names import compared_name
 from gossipd.script.protocol import JsonChannel
 from learner.protocol.messages import (
     AwaitScript,

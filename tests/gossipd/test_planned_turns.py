@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script import preemption
+from gossipd.script.processes import preemption
 from learner.job.plans import Turn
 from learner.protocol.messages import AwaitScript, Encode, Failed, Mix, RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LIMIT_S, LearnerThread

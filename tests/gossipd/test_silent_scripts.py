@@ -9,7 +9,7 @@ import pytest
 import torch
 
 import gossipd
-from gossipd.script import gradient_norms, signals
+from gossipd.script.guard import gradient_norms, signals
 from tests.gossipd import odd_scripts as odd
 from tests.gossipd import silent_scripts as silent
 from tests.gossipd.test_outliers import STEPS, held_back, run

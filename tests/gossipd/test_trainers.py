@@ -12,7 +12,7 @@ import pytest
 import torch
 
 import gossipd
-from gossipd.script.plan import Planner
+from gossipd.script.runs.run_length import Planner
 from learner.imports import torchvision
 from learner.protocol.messages import Snapshot
 

@@ -6,7 +6,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.handshake import Hello
+from gossipd.script.transport.handshake import Hello
 from learner.errors import LearnerError
 from learner.job.settings import Data, Job, Model, Partition
 from learner.metadata.checkpoint_metadata import CheckpointMetadata

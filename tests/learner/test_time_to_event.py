@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.evaluations import pack_predictions
+from gossipd.script.metrics.evaluations import pack_predictions
 from gossipd.tasks.scoring import Predictions
 from gossipd_study.commands.answer_file import write_csv
 from gossipd_study.commands.prediction_text import answers

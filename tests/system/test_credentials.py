@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from gossipd.launch import module_command
-from gossipd.script.credentials import HIDDEN
+from gossipd.script.runs.credentials import HIDDEN
 from tests.system.waiting import wait_until
 
 pytestmark = [pytest.mark.gate, pytest.mark.posix("pseudo-terminals")]

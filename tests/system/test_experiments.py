@@ -12,7 +12,7 @@ import pytest
 
 from cli.local.daemons import local_peer
 from gossipd.launch import module_command
-from gossipd.script.config_values import FRESH, SET
+from gossipd.script.runs.config_values import FRESH, SET
 from gossipd.system import shell
 from tests.system.waiting import wait_until
 

@@ -64,7 +64,7 @@ from gossipd.api.approval import Approval, BroughtCode, NoJob, ShownJob, Written
 from gossipd.api.jobs import JobOrder, SubmittedJob
 from gossipd.api.parameters import JobTable, JobToml, RunName
 from gossipd.messages import Message, Remedy
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from learner.job.analysis import why_too_many_terms
 from learner.job.brought_code import code_hash
 from learner.job.combinations import weakness

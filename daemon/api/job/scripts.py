@@ -35,7 +35,7 @@ from daemon.job_commands import text_with_job
 from daemon.node import Node
 from daemon.results.final_checkpoints import is_final, make_final, why_not_final
 from gossipd.api.scripts import ExpectedScript, FetchedModel, FoundConfig, FoundRun
-from gossipd.script.config_values import why_no_config, why_no_text
+from gossipd.script.runs.config_values import why_no_config, why_no_text
 from learner.job.defaults import as_submitted
 from learner.job.settings import Experiment
 

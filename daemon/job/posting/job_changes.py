@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from learner.job.settings import Job
 from learner.schema import as_table, flat, toml_value
 

@@ -25,7 +25,7 @@ import msgspec
 from daemon.job.posting.posted_job import PostedJob, digest_of
 from daemon.job.state.contribution import read_tally
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.script.config_values import Config, are_equal
+from gossipd.script.runs.config_values import Config, are_equal
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 

@@ -50,7 +50,7 @@ from daemon.job.scripts.expected import ExpectedScript
 from daemon.job.scripts.experiments import Experiments
 from daemon.job.scripts.waits import ScriptWaits
 from daemon.job.state.local_peer import LocalPeer
-from gossipd.script.config_values import Config, are_equal, config_in_words, run_in_words
+from gossipd.script.runs.config_values import Config, are_equal, config_in_words, run_in_words
 from learner.job.settings import Experiment, Job
 
 MAX_ENDING_S = 120.0  # a guess at how much longer than this peer others evaluate and save a model

@@ -35,7 +35,7 @@ from daemon.job.state.topics import DEFAULTS, OPTIMIZER
 from gossipd.printable import printable
 from learner.protocol.messages import ScriptTold, TellScript
 
-Settings = Mapping[str, str]  # as from `gossipd.script.optimizers.Optimizers.settings`
+Settings = Mapping[str, str]  # as from `gossipd.script.hooks.optimizers.Optimizers.settings`
 
 # How often the script's settings are read again. Another script may replace the script between two
 # rounds, without any event.

@@ -40,7 +40,7 @@ from daemon.job.life import State
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.sum_notes import GroupTerms, SumState
 from gossipd.inputs.preparation import AS_SEEN, AS_STORED, BY_RECORD, SAME_INPUTS, WHOLE
-from gossipd.script.frozen import agree
+from gossipd.script.model.frozen import agree
 from learner.job.sections.plan import DAMPING_SINCE, MAX_FIXED_ROUNDS, PLANS_SINCE
 from learner.job.settings import AS_RELEASED
 from learner.protocol.tensors import MAX_MEANING, mean_the_same
@@ -132,7 +132,7 @@ class TrainState(Packed, frozen=True, tag="train"):
 
     The model:
     - `layout`: the digest of the model's layout. `layout_text` describes the layout for display.
-    - `frozen`: the digest of the frozen weights (`gossipd.script.frozen`), or ''.
+    - `frozen`: the digest of the frozen weights (`gossipd.script.model.frozen`), or ''.
     - `freezing`: the run's version of `model.freezing`; 0 where that makes no difference.
 
     The inputs:

@@ -51,7 +51,7 @@ from daemon.job.state.notice_values import Codec
 from daemon.job.training.checkpoint_folders import GAVE_WAY, SavedRun
 from daemon.storage.store import StoreFailed
 from gossipd.printable import printable
-from gossipd.script.plan import IS_FLOWER
+from gossipd.script.runs.run_length import IS_FLOWER
 from learner.job.algorithms import SCAFFOLD
 from learner.job.defaults import (
     NAME,

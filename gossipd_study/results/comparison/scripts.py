@@ -1,5 +1,5 @@
 """The comparison of a training script's models, from the outputs that its `evaluate` gave for each
-(`gossipd.script.comparison`).
+(`gossipd.script.metrics.comparison`).
 
 gossipd cannot see which records a script holds out. So it checks what it can: the script must give
 the same targets for all models, and for the joint model the figures that it gave in the network.

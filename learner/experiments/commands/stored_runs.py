@@ -20,7 +20,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from gossipd.script.credentials import without_credentials
+from gossipd.script.runs.credentials import without_credentials
 from gossipd.system import shell
 from gossipd.tasks.metrics import shown, title_of
 from learner.errors import LearnerError

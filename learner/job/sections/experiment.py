@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from gossipd.script.config_values import run_in_words, why_no_config, why_no_text
+from gossipd.script.runs.config_values import run_in_words, why_no_config, why_no_text
 from learner.schema import Problem, setting
 
 EXPERIMENTS_SINCE = 21  # the protocol version

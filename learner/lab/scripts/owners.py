@@ -35,9 +35,9 @@ from torch import Tensor
 
 from gossipd.client import LABORATORY
 from gossipd.parts import PART, SEED
-from gossipd.script.config_values import SET
-from gossipd.script.laboratory import POLL_S, PROPOSAL, SETUP
-from gossipd.script.owner_process import Start
+from gossipd.script.laboratory.attachment import POLL_S, PROPOSAL, SETUP
+from gossipd.script.laboratory.owner_process import Start
+from gossipd.script.runs.config_values import SET
 from gossipd.system.files import remove_tree
 from gossipd.system.processes import exit_reason, may_have_lacked_memory
 from gossipd.system.shared_memory import map_memory
@@ -71,7 +71,8 @@ NO_EVALUATE = (
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """What a script reports about itself before the run (`gossipd.script.laboratory`)."""
+    """What a script reports about itself before the run
+    (`gossipd.script.laboratory.attachment`)."""
 
     job: dict[str, Any]  # the job's table, with the script's number of rounds and steps
     uncorrected: str  # why the script cannot correct its gradients for SCAFFOLD; '' if it can

@@ -3,7 +3,8 @@
 The result equals one model that trains on all peers' batches joined. A simulated peer is called an
 *owner*. It runs a user's training script in a process of its own, and has a thread in this process
 (`learner.lab.scripts.owners`). That thread calls `average` whenever the script has gradients
-(`gossipd.script.pooled_gradients`). A *turn* is the steps that a script takes in one round.
+(`gossipd.script.laboratory.pooled_gradients`). A *turn* is the steps that a script takes in one
+round.
 
 Rules kept here:
 - the mean is over the owners that are still in their turn. So no owner waits for a script that has

@@ -2,7 +2,7 @@
 
 The laboratory simulates all peers of a job on one machine. Each simulated peer, an *owner*, runs
 the script in a process of its own. `learner.lab.scripts.owners` calls this module, and the code
-inside the processes is in `gossipd.script.owner_process`.
+inside the processes is in `gossipd.script.laboratory.owner_process`.
 
 On Linux the processes are forked from one *fork server*, which has already imported slow modules
 such as PyTorch. The server is kept for the next run of the same script. macOS cannot safely fork
@@ -24,7 +24,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
-from gossipd.script.owner_process import MODULE, Start
+from gossipd.script.laboratory.owner_process import MODULE, Start
 from gossipd.system import processes
 from learner.errors import LearnerError
 

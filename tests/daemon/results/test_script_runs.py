@@ -12,7 +12,7 @@ import torch
 from cli import gossipctl
 from daemon.control.errors import RpcError
 from daemon.job.state.run_table import TABLE
-from gossipd.script.runs import Location, RunRequest
+from gossipd.script.runs.finding import Location, RunRequest
 from gossipd.system.channels import wait_readable
 from learner.job.reading import job_from_table
 from learner.protocol.messages import TellScript

@@ -6,10 +6,10 @@ import torch
 from torch import distributed, nn
 from torch.distributed.optim import ZeroRedundancyOptimizer
 
-from gossipd.script.correction import GradientCorrection
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.ranks import Ranks, current_ranks
-from gossipd.script.tensors import Tensors
+from gossipd.script.correction.gradients import GradientCorrection
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.tensors import Tensors
+from gossipd.script.processes.ranks import Ranks, current_ranks
 
 
 def train(kind, ranks):

@@ -11,11 +11,11 @@ from torch.distributed.fsdp import CPUOffloadPolicy, fully_shard
 from torch.distributed.tensor import Shard, distribute_tensor, parallel
 
 import gossipd
-from gossipd.script.agreement import frozen_hashes_of
-from gossipd.script.evaluations import Evaluations
-from gossipd.script.ranks import Ranks, current_ranks
+from gossipd.script.metrics.evaluations import Evaluations
+from gossipd.script.model.agreement import frozen_hashes_of
+from gossipd.script.model.weights import weights_of
+from gossipd.script.processes.ranks import Ranks, current_ranks
 from gossipd.script.terminal import say
-from gossipd.script.weights import weights_of
 
 FOLDER = Path(sys.argv[1])
 if HAS_TORCHAO := importlib.util.find_spec("torchao"):

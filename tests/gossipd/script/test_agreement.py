@@ -5,8 +5,8 @@ import torch
 from torch import nn
 
 import gossipd
-from gossipd.script.agreement import properties_of
-from gossipd.script.ranks import Ranks
+from gossipd.script.model.agreement import properties_of
+from gossipd.script.processes.ranks import Ranks
 from learner.protocol.messages import RunLocal, SaveCheckpoint
 from tests.gossipd.conftest import LearnerThread
 

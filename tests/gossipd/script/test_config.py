@@ -11,8 +11,8 @@ import pytest
 
 import gossipd
 from gossipd.client import ControlError
-from gossipd.script import config as module
-from gossipd.script.config_values import SET, are_equal
+from gossipd.script.runs import config as module
+from gossipd.script.runs.config_values import SET, are_equal
 
 DEFAULTS = {"lr": 0.01, "epochs": 3, "augment": False, "optimizer": "sgd"}
 

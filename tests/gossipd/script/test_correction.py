@@ -13,13 +13,13 @@ from torch.nn.utils import parameters_to_vector
 
 import gossipd
 from gossipd.peer import SKIPPED_CALLS
-from gossipd.script import correctable
-from gossipd.script.buckets import PIECE_VALUES
-from gossipd.script.correctable import why_not_corrected
-from gossipd.script.correction import GradientCorrection
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.ranks import Ranks
-from gossipd.script.segments import Segments
+from gossipd.script.correction import correctable
+from gossipd.script.correction.correctable import why_not_corrected
+from gossipd.script.correction.gradients import GradientCorrection
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.buckets import PIECE_VALUES
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.transport.segments import Segments
 
 STEPS = 3
 

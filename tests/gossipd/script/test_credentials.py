@@ -1,7 +1,7 @@
 import pytest
 
-from gossipd.script.config_values import run_in_words
-from gossipd.script.credentials import HIDDEN, is_credential, without_credentials
+from gossipd.script.runs.config_values import run_in_words
+from gossipd.script.runs.credentials import HIDDEN, is_credential, without_credentials
 
 RANDOM = "a1B2" * 9
 

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from gossipd.script.evidence import Inquiry, LossHistory, Stage
+from gossipd.script.guard.evidence import Inquiry, LossHistory, Stage
 
 USUAL = [0.1, 0.12, 0.09, 0.11] * 5
 SIGNED = [-0.01, 0.02, -0.03, 0.0] * 5

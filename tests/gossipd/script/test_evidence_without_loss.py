@@ -3,15 +3,15 @@
 import pytest
 import torch
 
-from gossipd.script.evidence import Stage
-from gossipd.script.evidence_without_loss import (
+from gossipd.script.guard.evidence import Stage
+from gossipd.script.guard.evidence_without_loss import (
     GradientHistory,
     GradientInquiry,
     Movement,
     StepInquiry,
 )
-from gossipd.script.gradient_norms import GradientNorms
-from gossipd.script.optimizers import Optimizers
+from gossipd.script.guard.gradient_norms import GradientNorms
+from gossipd.script.hooks.optimizers import Optimizers
 
 
 @pytest.mark.parametrize(

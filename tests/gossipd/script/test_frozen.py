@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from gossipd.script import frozen
+from gossipd.script.model import frozen
 
 VALUES = torch.arange(1000.0).sin()
 

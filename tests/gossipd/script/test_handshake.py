@@ -3,8 +3,8 @@ import json
 
 import pytest
 
-from gossipd.script.handshake import Hello, Welcome
 from gossipd.script.protocol import JsonChannel, Refused
+from gossipd.script.transport.handshake import Hello, Welcome
 from learner.errors import LearnerError
 from learner.script.greeting import read_hello
 

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from gossipd.script.losses import Losses, ReportedMetrics
+from gossipd.script.metrics.losses import Losses, ReportedMetrics
 
 
 def mean(*losses):

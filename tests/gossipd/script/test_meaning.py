@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 import torch
 
-from gossipd.script import frozen
-from gossipd.script.agreement import frozen_hashes_of, optional_properties_of, properties_of
-from gossipd.script.ranks import Ranks
+from gossipd.script.model import frozen
+from gossipd.script.model.agreement import frozen_hashes_of, optional_properties_of, properties_of
+from gossipd.script.processes.ranks import Ranks
 from learner.imports import torchvision
 from learner.protocol import tensors
 

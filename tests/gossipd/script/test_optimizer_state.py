@@ -8,11 +8,11 @@ import pytest
 import torch
 from torch import nn
 
-from gossipd.script.optimizer_state import ExactCopy
-from gossipd.script.optimizers import Optimizers
-from gossipd.script.ranks import Ranks
-from gossipd.script.recovery import Recovery
-from gossipd.script.unfreezing import TrainedModel
+from gossipd.script.guard.recovery import Recovery
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization.optimizer_state import ExactCopy
+from gossipd.script.processes.ranks import Ranks
 
 ADAPTIVE = [
     *(f"torchao.optim.{name}" for name in ("AdamW8bit", "AdamW4bit", "AdamWFp8")),

@@ -7,7 +7,7 @@ import tomllib
 import pytest
 
 from gossipd.client import ControlError, Target
-from gossipd.script import plan
+from gossipd.script.runs import run_length as plan
 from learner.job.reading import job_from_table
 from learner.schema import as_table
 

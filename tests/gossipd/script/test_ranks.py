@@ -10,9 +10,9 @@ import torch
 from torch import distributed, nn
 from torch.distributed.fsdp import FullyShardedDataParallel
 
+from gossipd.script.model.weights import weights_of
+from gossipd.script.processes.ranks import DistributedRanks, Ranks
 from gossipd.script.protocol import Refused
-from gossipd.script.ranks import DistributedRanks, Ranks
-from gossipd.script.weights import weights_of
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 import torch
 from torch import nn
 
-from gossipd.script.evaluations import Evaluations
-from gossipd.script.record_count import CountedMetrics
+from gossipd.script.metrics.evaluations import Evaluations
+from gossipd.script.metrics.record_count import CountedMetrics
 from learner.protocol.messages import Evaluate
 
 

@@ -8,9 +8,9 @@ from torch import nn
 from torch.nn.utils import prune
 
 import gossipd
-from gossipd.script.ranks import Ranks
-from gossipd.script.tensors import Tensors, dimension
-from gossipd.script.unfreezing import TrainedModel
+from gossipd.script.model.tensors import Tensors, dimension
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.processes.ranks import Ranks
 
 
 def network():

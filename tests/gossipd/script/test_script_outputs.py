@@ -6,8 +6,8 @@ import numpy as np
 import pytest
 import torch
 
-from gossipd.script import evaluations
-from gossipd.script.evaluations import Evaluations, LateEvaluations, unpack_predictions
+from gossipd.script.metrics import evaluations
+from gossipd.script.metrics.evaluations import Evaluations, LateEvaluations, unpack_predictions
 from gossipd.script.protocol import Refused
 from gossipd.tasks import task_named
 from learner.protocol.messages import Evaluate

@@ -2,7 +2,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from gossipd.script import step_times
+from gossipd.script.turns import step_times
 
 
 def test_a_wait_for_the_device_counts_and_the_very_first_step_does_not(monkeypatch):

@@ -5,12 +5,12 @@ import torch
 from torch import nn
 
 from gossipd.attaching import _has_trained_already
-from gossipd.script.frozen import hash_tensor
-from gossipd.script.optimizers import Optimizers
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.frozen import hash_tensor
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.model.weights import weights_of
+from gossipd.script.processes.ranks import Ranks
 from gossipd.script.protocol import Refused
-from gossipd.script.ranks import Ranks
-from gossipd.script.unfreezing import TrainedModel
-from gossipd.script.weights import weights_of
 from tests.gossipd.pytorch_ways import WAYS, WIDTH
 
 

@@ -12,9 +12,9 @@ from torch.nn.utils import parametrizations as P
 from torch.optim.swa_utils import AveragedModel
 
 import gossipd
-from gossipd.script.handshake import Hello
-from gossipd.script.ranks import Ranks
-from gossipd.script.weights import weights_of
+from gossipd.script.model.weights import weights_of
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.transport.handshake import Hello
 from learner.protocol.messages import Evaluate, Export, Import, Imported, SaveCheckpoint, Snapshot
 from learner.script.shared_model import layout_of, stored_layout
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipd.script.requests import (
+from gossipd.script.transport.requests import (
     Closed,
     Evaluate,
     Finish,
@@ -17,7 +17,7 @@ from gossipd.script.requests import (
     Undo,
     read_request,
 )
-from gossipd.script.turn_state import Apply, Do, Phase, Script, State, TurnDone, handle
+from gossipd.script.turns.turn_state import Apply, Do, Phase, Script, State, TurnDone, handle
 
 TURN = Turn(round=2, rounds=3, steps=4, delay=2)
 CHANGED = [(0, 4)]

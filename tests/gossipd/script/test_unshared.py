@@ -8,8 +8,8 @@ from torch import nn
 from torch.nn.utils import prune
 
 import gossipd
-from gossipd.script.frozen import CHUNK
-from gossipd.script.private_steps import PrivateTraining
+from gossipd.script.hooks.private_steps import PrivateTraining
+from gossipd.script.model.frozen import CHUNK
 from learner.protocol.messages import Snapshot
 
 

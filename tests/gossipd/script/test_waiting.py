@@ -5,10 +5,12 @@ import sys
 
 import pytest
 
-from gossipd.script import connection, preemption, process_peers, terminal
-from gossipd.script.connection import Attachment, Connection
-from gossipd.script.handshake import Welcome
-from gossipd.script.ranks import current_ranks
+from gossipd.script import terminal
+from gossipd.script.processes import preemption, process_peers
+from gossipd.script.processes.ranks import current_ranks
+from gossipd.script.transport import connection
+from gossipd.script.transport.connection import Attachment, Connection
+from gossipd.script.transport.handshake import Welcome
 
 
 def test_each_reason_that_lasts_is_said_once(monkeypatch, capsys):

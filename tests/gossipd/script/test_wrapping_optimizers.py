@@ -6,7 +6,7 @@ from torch import nn
 from torch.optim import SGD
 
 import gossipd
-from gossipd.script.optimizers import PATIENCE, Optimizers
+from gossipd.script.hooks.optimizers import PATIENCE, Optimizers
 from learner import imports
 
 

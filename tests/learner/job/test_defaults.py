@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from gossipd.script.handshake import Hello
+from gossipd.script.transport.handshake import Hello
 from learner.job.defaults import ScriptTraits, choose, continues, is_fallback, open_keys
 from learner.job.reading import job_from_json, job_from_table
 from learner.job.sizes import counted

@@ -5,7 +5,7 @@ import torch
 
 from daemon.job.scripts.optimizers import REMEDY, comparable, differences, in_words
 from daemon.job.state.topics import OPTIMIZER
-from gossipd.script.optimizers import Optimizers
+from gossipd.script.hooks.optimizers import Optimizers
 from learner.job.reading import job_from_table
 from tests.daemon.test_scripts import linked
 from tests.gossipd.conftest import Script

@@ -15,10 +15,11 @@ from daemon.job.training.templates import OLD_TEMPLATE_KEY
 from daemon.storage import audit
 from daemon.version import VERSION
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target
-from gossipd.script import plan, runs
-from gossipd.script.config_values import FRESH
-from gossipd.script.handshake import Hello
-from gossipd.script.ranks import current_ranks
+from gossipd.script.processes.ranks import current_ranks
+from gossipd.script.runs import finding as runs
+from gossipd.script.runs import run_length as plan
+from gossipd.script.runs.config_values import FRESH
+from gossipd.script.transport.handshake import Hello
 from learner.job.defaults import as_submitted
 from learner.job.reading import job_from_json, job_from_table
 from tests.gossipd.conftest import LIMIT_S, Script
@@ -44,8 +45,8 @@ def call(target, method, params=None):
 def calls_in_memory(monkeypatch):
     monkeypatch.setattr(plan, "call", call)
     monkeypatch.setattr(runs, "call", call)
-    monkeypatch.setattr("gossipd.script.config.NEXT_EXPERIMENT_S", 0.0)
-    monkeypatch.setattr("gossipd.script.config._gives_up_at", {})
+    monkeypatch.setattr("gossipd.script.runs.config.NEXT_EXPERIMENT_S", 0.0)
+    monkeypatch.setattr("gossipd.script.runs.config._gives_up_at", {})
 
 
 async def beside(peer, program):

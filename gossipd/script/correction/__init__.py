@@ -1,0 +1,1 @@
+"""A script's part of the algorithm `scaffold`."""

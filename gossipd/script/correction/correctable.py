@@ -1,0 +1,98 @@
+"""Decide whether `scaffold` can correct a script's gradients
+(`gossipd.script.correction.gradients`).
+
+SCAFFOLD is an algorithm for non-IID data that adds a correction to each gradient. It needs an
+optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). A script reports the
+result of this check when it attaches to its daemon.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.step_hooks import runs_hooks
+from gossipd.script.model.tensors import local_part
+from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
+# (docs/measurements.md): in the daemon's learner process, and in the memory that the learner shares
+# with the script.
+LEARNER_BYTES = 12
+SEGMENT_BYTES = 8
+# The same in the script's process: for the sum of the gradients, for the correction, and during one
+# step for a shift of the weights (`gossipd.script.correction.lookahead`) and a copy of the weights.
+# A single process on the CPU needs these bytes only if the job overlaps the exchange with training.
+# That is not known yet, and the limits below leave room for it.
+SCRIPT_BYTES = 12
+# SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
+# memory that is free before the first step. Both are guesses: training needs the rest.
+MAX_MEMORY_SHARE = 0.25
+MAX_FREE_SHARE = 0.5
+
+# By device: the bytes that an earlier check has accepted. When the script attaches again, these
+# bytes may be in use already, so they are not checked again.
+_granted_bytes: dict[Any, int] = {}
+
+
+def why_not_corrected(
+    optimizers: Optimizers | None, parameters: Sequence[Tensor], *, processes: int = 1
+) -> str:
+    """Say why a script's gradients cannot be corrected, or return ''."""
+    if optimizers is None:
+        return "attach was given no optimizer"
+    for optimizer in optimizers.all:
+        name = type(optimizer).__name__
+        if searches_line(optimizer):
+            return f"{name} needs gradients that belong to its loss"
+        if not runs_hooks(optimizer):
+            return f"{name} runs no hooks before its step"
+    return _why_too_little_memory(parameters, processes)
+
+
+def searches_line(optimizer: Any) -> bool:
+    """Whether the optimizer compares losses along a direction, as LBFGS does."""
+    return any("line_search_fn" in group for group in optimizer.param_groups)
+
+
+def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
+    """Say why SCAFFOLD's extra memory does not fit on some device, or return ''. `processes` is the
+    number of the script's processes, as with torch.distributed.
+    """
+    import torch
+
+    # Add up the extra bytes by device. The daemon's learner (the process that averages) and the
+    # shared memory are always on the CPU.
+    values = sum(weight.numel() for weight in parameters)
+    needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
+    # The script's own bytes are on each weight's device. `local_part` is this process's shard of a
+    # weight. A single process on the CPU is not counted; see SCRIPT_BYTES.
+    for weight in map(local_part, parameters):
+        if weight.is_cpu and processes == 1:
+            continue
+        device = weight.device if weight.is_cuda else torch.device("cpu")
+        needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
+    # Compare each device's need with its total and its free memory.
+    for device, size in needed.items():
+        if size <= _granted_bytes.get(device, 0):
+            continue
+        if device.type == "cuda":
+            place = "GPU"
+            free, total = torch.cuda.mem_get_info(device)
+            # Memory that torch has reserved but does not use is available too.
+            free += torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+        else:
+            place = "machine"
+            free = free_memory_bytes()
+            total = usable_memory_bytes()
+        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
+            return (
+                f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
+                f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"
+            )
+        _granted_bytes[device] = size
+    return ""

@@ -1,0 +1,520 @@
+"""Does a script's part of the algorithm SCAFFOLD: adds up its gradients, and adds a correction to
+them that counters the drift between peers with non-IID data.
+
+Terms:
+- a *turn* is the script's local training in one round. At its end, a *snapshot* copies the weights
+  to memory that is shared with the *learner*, the daemon's process that mixes them;
+- with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
+- a *bucket* holds several tensors in one flat tensor (`gossipd.script.model.buckets`);
+- `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
+  tensor: `local_part` returns that shard, and `own_parts` cuts it out of the whole tensor.
+
+With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
+et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
+peers, minus this peer's own mean gradient. To measure this peer's own mean gradient, this module
+keeps the *sum* of the script's gradients, and hands their mean to the learner after each turn.
+
+The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
+gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
+
+gossipd's SCAFFOLD also has a momentum over rounds: a running average of the mixed model's changes.
+Like Nesterov's method, each turn first shifts the weights along it. The learner sends this shift,
+the *lookahead*, together with the correction, and `gossipd.script.correction.lookahead` applies it.
+
+The sums are stored in one of two ways:
+- *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
+  possible for a single process on the CPU without a delay. Between `write_mean` and the next
+  `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
+- otherwise each process has its own shard of the sum in float32, and of the correction in bfloat16.
+
+Rules kept here:
+- the sum has the script's own gradients, without the correction. A step that GradScaler skips
+  counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
+  device;
+- a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
+  nothing added (see also `gossipd.script.correction.lookahead`);
+- the lookahead is added to the weights within a turn's first step. So code that runs after each
+  step, such as a clamp, sees it before any forward pass does;
+- sparse gradients are neither added up nor corrected, because that would make them dense;
+- a sum runs from one snapshot to the next. So steps during a lag count towards the next turn. They
+  keep the old correction, and get no lookahead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, Protocol
+
+from gossipd.script.correction.correctable import searches_line
+from gossipd.script.correction.lookahead import Lasting, Lookahead
+from gossipd.script.correction.step_scale import ScaledRates, kind_of
+from gossipd.script.hooks.gradient_hooks import GradientHooks
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.model.buckets import MAX_VALUES, PIECE_VALUES, Bucket, batches, on_host, pieces
+from gossipd.script.model.tensors import is_distributed, local_part, own_parts
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.transport.segments import Segments
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+@dataclass(slots=True, eq=False)
+class _Slot:
+    """The state for one exchanged parameter. Its tensors are this process's shards, and None stands
+    for zeros.
+    """
+
+    weight: Tensor
+    total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
+    steps: int = 0  # the optimizer steps since the sum was cleared
+    lookahead: Tensor | None = None  # kept on the CPU until the weight's first gradient
+    shared_weight: Tensor | None = None  # in place only: the weight's part of the shared model
+
+
+@dataclass(slots=True, eq=False)
+class _Group:
+    """Slots that share a bucket, and their flat tensors. The slots' sums are views of `total`."""
+
+    bucket: Bucket
+    slots: list[_Slot]
+    total: Tensor  # the gradient sums of all slots, flat and in float32
+    # True if `total` counts as zero. The next step clears it, when its pieces are in the cache
+    # anyway.
+    is_stale: bool = False
+    correction: Tensor | None = None  # flat like `total`, in bfloat16; None stands for zeros
+    # A flat buffer for the gradients, and each slot's view of it. For small tensors on the CPU,
+    # making new views at each step would take longer than computing.
+    workspace: tuple[Tensor, list[Tensor]] | None = None
+
+
+class WholeTurnCorrection(Protocol):
+    """The interface for correcting a script that builds a new model and optimizer in each turn, as
+    a Flower client does (`gossipd.flower.correction`).
+    """
+
+    why_uncorrected: str
+    """Why the gradients cannot be corrected; '' if they can."""
+    step_factor: float
+    optimizer_kind: str
+
+    def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
+        """See `GradientCorrection`."""
+
+    def write_mean(self, out: memoryview | None) -> bool:
+        """See `GradientCorrection`."""
+
+    def end(self) -> None:
+        """See `GradientCorrection`."""
+
+
+class GradientCorrection:
+    """Corrects the steps of a script's optimizers. All processes call its methods."""
+
+    def __init__(
+        self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
+    ) -> None:
+        """`parameters` returns the exchanged parameters, in the order of the shared vector."""
+        self.step_factor = 1.0  # multiplies the steps that are corrected
+        self.optimizer_kind = ""  # in the last turn (`gossipd.script.correction.step_scale`)
+        self._optimizers = optimizers
+        self._has_sparse_gradients = False
+        self._rates = ScaledRates()
+        self._parameters = parameters
+        self._ranks = ranks
+        self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
+        self._groups: list[_Group] = []
+        self._is_in_place = False  # whether the sums are stored directly in the shared memory
+        self._is_mean_written = False  # true from `write_mean` until the next `begin_turn`
+        # By fused optimizer: how many steps of the current sum GradScaler has skipped.
+        self._skipped: dict[Any, Tensor] = {}
+        # The lookaheads that were added in the running step, for `after_step`.
+        self._lookaheads: list[Lookahead] = []
+        self._hooks = GradientHooks(optimizers, self._correct, self.after_step)
+
+    def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
+        """Begin to use a new correction. `shared` holds the correction followed by the lookahead,
+        in bfloat16; None means zeros. If the script has several processes, only the first has
+        `shared`. Its contents must not change until `write_mean`.
+
+        A script that takes no step between `write_mean` and this call can pass its shared memory as
+        `in_place`. It must pass the same memory each time, until it calls `end` or passes None.
+        """
+        import torch
+
+        weights = self._parameters()
+        must_leave_shared_memory = self._is_in_place and in_place is None
+        has_other_weights = list(self._slots) != list(map(id, weights))
+        if must_leave_shared_memory or has_other_weights:
+            with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
+                self._make_slots(weights, in_place)
+        # Own sums were cleared by `write_mean`, and have since added up the steps of the lag.
+        has_sums_of_lag = self._is_mean_written and not self._is_in_place
+        if not has_sums_of_lag:
+            self._clear_sums()
+        self._is_mean_written = False
+        self._drop_lookaheads()
+        for group in self._groups:
+            group.correction = None
+        # Only the first process knows whether there is a correction, so it tells the others.
+        if self._ranks.share(shared is not None):
+            self._load(shared, weights)
+
+    def write_mean(self, out: memoryview | None) -> bool:
+        """Write the mean gradient, float32, and begin a new sum. Returns False without a step."""
+        # `_correct` has counted every step. Subtract the steps that GradScaler has skipped.
+        for optimizer, skipped in self._skipped.items():
+            count = int(skipped)
+            for slot, _ in self._slots_of(optimizer):
+                slot.steps -= count
+        # True if any parameter in any process has had a step.
+        has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
+        if self._slots:  # a turn that the guard has interrupted says nothing about the optimizer
+            self.optimizer_kind = self._kind() if has_steps else ""
+        if has_steps:
+            self._zero_stale_sums()
+            self._divide_into(out)
+        self._is_mean_written = True
+        self._drop_lookaheads()  # the learner overwrites them now
+        if not self._is_in_place:  # in place, the sums' memory has the mean, which must stay
+            self._clear_sums()
+        return has_steps
+
+    def end(self) -> None:
+        """Leave the gradients as they are until the next turn, and free the memory."""
+        self._rates.restore()
+        self._slots = {}
+        self._groups = []
+        self._skipped.clear()
+
+    def join_step(self, optimizer: Any) -> None:
+        """Take part in a step of `optimizer` that had already begun when this object was
+        created."""
+        self._hooks.before_step(optimizer)
+
+    def after_step(self) -> None:
+        """Undo the lookahead for the values that the optimizer has not changed in this step. The
+        script evidently keeps them fixed, for example with a learning rate of zero.
+        """
+        self._rates.restore()
+        while self._lookaheads:
+            self._lookaheads.pop().take_back()
+
+    def _kind(self) -> str:
+        """Return the kind of the optimizers, which depends on what they train."""
+        groups = [group for optimizer in self._optimizers.all for group in optimizer.param_groups]
+        trained = {
+            id(weight) for group in groups for weight in group["params"] if weight.requires_grad
+        }
+        corrects_all = trained <= self._slots.keys() and not self._has_sparse_gradients
+        return kind_of(self._optimizers, corrects_all=corrects_all)
+
+    # A step.
+
+    def _correct(self, optimizer: Any) -> None:
+        """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
+        import torch
+
+        # Do nothing after `end`. Also leave an optimizer with a line search alone. This is
+        # checked at each step, because the script may have created such an optimizer since it
+        # attached.
+        if not self._slots or searches_line(optimizer):
+            return
+        if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
+            return
+        # `sign` is −1 for a parameter that the optimizer maximizes, and otherwise 1.
+        trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
+        if all(gradient is None for _, _, gradient in trained):
+            return
+        self._rates.scale(optimizer, self.step_factor)
+        # A fused optimizer skips the step if `found_inf` is set. Count that in a tensor, because
+        # reading the flag would wait for the GPU.
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
+            self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
+        # Group the dense gradients by sign and dtype, so that each group can be one flat tensor.
+        by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
+        for slot, sign, gradient in trained:
+            slot.steps += 1
+            self._has_sparse_gradients |= gradient is not None and gradient.is_sparse
+            if gradient is None or gradient.layout != torch.strided:
+                continue
+            is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
+            local = gradient if is_plain else local_part(gradient)
+            by_kind.setdefault((sign, local.dtype), {})[slot] = local
+        self._regroup_if_moved()
+        for (sign, dtype), gradients in by_kind.items():
+            for group in self._groups:
+                self._correct_group(group, optimizer, gradients, sign=sign, dtype=dtype)
+
+    def _correct_group(
+        self,
+        group: _Group,
+        optimizer: Any,
+        gradients: dict[_Slot, Tensor],
+        *,
+        sign: int,
+        dtype: Any,
+    ) -> None:
+        """Correct the gradients of one bucket. A slot that is not in `gradients` counts as zero,
+        which changes nothing."""
+        import torch
+
+        slot_gradients = [gradients.get(slot) for slot in group.slots]
+        if not (present := [part for part in slot_gradients if part is not None]):
+            return
+        # Copy the gradients into one flat tensor, correct that, and copy it back. The prepared
+        # workspace can be used if every slot has a plain gradient of the bucket's dtype.
+        fits_workspace = dtype == group.bucket.dtype and all(
+            type(part) is torch.Tensor for part in slot_gradients
+        )
+        if group.workspace is not None and fits_workspace:
+            flat, views = group.workspace
+            torch._foreach_copy_(views, present)
+            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
+            if group.correction is not None:
+                torch._foreach_copy_(present, views)
+        else:
+            flat = group.bucket.gather(slot_gradients, dtype)
+            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
+            if group.correction is not None:
+                group.bucket.scatter(flat, slot_gradients)
+
+    def _correct_flat(
+        self, group: _Group, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
+    ) -> None:
+        """Add a bucket's flat gradient to its sum, and then add the correction to `flat` in place.
+        `parts` has each slot's own gradient, or None.
+        """
+        import torch
+
+        # A fused optimizer gets gradients that are still scaled: GradScaler only sets its
+        # attributes `grad_scale` (None after `unscale_`) and `found_inf`. The sum needs the
+        # unscaled gradient, or zero for a skipped step. The correction must be scaled like `flat`.
+        unscaled_flat = flat
+        correction = group.correction
+        if (scale := getattr(optimizer, "grad_scale", None)) is not None:
+            factor = scale.to(flat.device)
+            unscaled_flat = flat.float() / factor
+            correction = None if correction is None else correction.float() * factor
+        if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
+            unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
+        self._look_ahead(group, unscaled_flat, parts)
+        # Work in pieces, so that each piece stays in the CPU's cache for all operations on it.
+        gradients = pieces(flat)
+        unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
+        correction_pieces = None if correction is None else pieces(correction)
+        for index, total in enumerate(pieces(group.total)):
+            if group.is_stale:
+                total.zero_()
+            total.add_(unscaled[index], alpha=sign)
+            if correction_pieces is not None:
+                # `sign().abs_()` is 0 where the gradient is 0, so fixed values get no correction.
+                gradients[index].addcmul_(
+                    correction_pieces[index], gradients[index].sign().abs_(), value=sign
+                )
+        group.is_stale = False
+
+    def _look_ahead(self, group: _Group, gradient: Tensor, parts: list[Tensor | None]) -> None:
+        """Add the lookahead to the weights that have their first gradient of the turn."""
+        import torch
+
+        # For each slot: the slot if it has a gradient and an unused lookahead, and otherwise None.
+        due = [
+            None if part is None or slot.lookahead is None else slot
+            for slot, part in zip(group.slots, parts, strict=True)
+        ]
+        if not any(due):
+            return
+        flat = group.bucket.gather(
+            [slot.lookahead if slot else None for slot in due], torch.bfloat16
+        )
+        lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
+        shared_weight = group.slots[0].shared_weight
+        if shared_weight is not None and len(due) == 1 and flat.is_cpu:
+            # To undo the shift after the step, `Lookahead` needs the old weight and this gradient.
+            # A large weight has a bucket of its own, and copies of it are costly. In place, both
+            # exist elsewhere: the shared model has the old weight, and the sum will equal this
+            # first gradient. `Lookahead` still copies what differs from the shared model.
+            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
+        else:
+            lookahead.add(flat, gradient)
+        self._lookaheads.append(lookahead)
+        for slot in filter(None, due):
+            slot.lookahead = None
+
+    def _slots_of(self, optimizer: Any) -> Iterator[tuple[_Slot, int]]:
+        """Yield the exchanged parameters that an optimizer trains, each with 1, or with −1 if it
+        maximizes."""
+        for group in optimizer.param_groups:
+            sign = -1 if group.get("maximize") else 1
+            for weight in group["params"]:
+                if weight.requires_grad and (slot := self._slots.get(id(weight))) is not None:
+                    yield slot, sign
+
+    # The memory.
+
+    def _make_slots(self, weights: Sequence[Tensor], in_place: Segments | None) -> None:
+        """Create an empty slot for each weight. The sums are views of `in_place` if that is given
+        and no weight is distributed.
+        """
+        import torch
+
+        self.end()
+        self._slots = {id(weight): _Slot(weight) for weight in weights}
+        self._is_in_place = False
+        if in_place is not None and not self._is_distributed(weights):
+            self._is_in_place = True
+            totals = _split_vector(in_place.gradient, torch.float32, weights)
+            shared_weights = _split_vector(in_place.model, torch.float32, weights)
+            for weight, total, shared_weight in zip(weights, totals, shared_weights, strict=True):
+                self._slots[id(weight)] = _Slot(weight, total, shared_weight=shared_weight)
+        self._make_groups()
+
+    def _make_groups(self) -> None:
+        """Put the slots into buckets on their weights' devices, with their sums."""
+        import torch
+
+        self._zero_stale_sums()
+        self._groups = []
+        # All groups of one dtype share a workspace, because they are corrected one after the other.
+        workspaces: dict[Any, Tensor] = {}
+        pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
+        for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
+            bucket = Bucket(parts)
+            # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
+            total = bucket.gather([slot.total for slot in slots], torch.float32)
+            for slot, view in zip(slots, bucket.views(total), strict=True):
+                slot.total = view
+            group = _Group(bucket, slots, total)
+            if total.is_cpu and len(slots) > 1:
+                if bucket.dtype not in workspaces:
+                    workspaces[bucket.dtype] = total.new_empty(PIECE_VALUES, dtype=bucket.dtype)
+                flat = workspaces[bucket.dtype][: bucket.size]
+                group.workspace = flat, bucket.views(flat)
+            self._groups.append(group)
+
+    def _regroup_if_moved(self) -> None:
+        """Make new buckets after a `model.to(…)`."""
+        if all(
+            slot.weight.device == group.bucket.device and slot.weight.dtype == group.bucket.dtype
+            for group in self._groups
+            for slot in group.slots
+        ):
+            return
+        corrections: dict[_Slot, Tensor] = {}
+        for group in self._groups:
+            if group.correction is not None:
+                corrections.update(
+                    zip(group.slots, group.bucket.views(group.correction), strict=True)
+                )
+        self._make_groups()
+        if corrections:
+            self._use_corrections(corrections)
+
+    def _load(self, shared: memoryview | None, weights: Sequence[Tensor]) -> None:
+        """Take this process's parts of the correction and the lookahead."""
+        import torch
+
+        # `shared` is [correction of each weight, then lookahead of each weight].
+        parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
+
+        def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
+            pairs = zip(weights, parts, strict=True)
+            for weight, shard in own_parts(pairs, self._ranks, torch.bfloat16):
+                yield shard, self._slots[id(weight)]
+
+        self._use_corrections({slot: shard for shard, slot in own(parts[: len(weights)])})
+        for shard, slot in on_host(own(parts[len(weights) :])):
+            slot.lookahead = shard
+
+    def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
+        """Store each slot's correction in its group's flat tensor. This empties `corrections`."""
+        import torch
+
+        for group in self._groups:
+            flat = group.bucket.gather(
+                [corrections.pop(slot) for slot in group.slots], torch.bfloat16
+            )
+            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be a lag,
+            # because the learner writes the next correction there while the script still takes
+            # steps.
+            group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
+
+    def _divide_into(self, out: memoryview | None) -> None:
+        """Divide each sum of gradients by its number of steps, and write the means to `out`."""
+        import torch
+
+        weights = self._parameters()
+        parts = _split_vector(out, torch.float32, weights)
+        places = dict(zip(map(id, weights), parts, strict=True))
+        sums = self._sums_of_processes() if self._is_distributed(weights) else self._own_sums()
+        for slot, total, steps in sums:
+            if (part := places.get(id(slot.weight))) is not None:
+                torch.div(total, max(1, steps), out=part)
+        for key, part in places.items():
+            # The script has replaced this parameter during the turn, so it has no sum.
+            if key not in self._slots and part is not None:
+                part.zero_()
+
+    def _own_sums(self) -> Iterator[tuple[_Slot, Tensor, int]]:
+        """Yield each slot with its sum on the CPU, and its number of steps."""
+        for group in self._groups:
+            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
+                yield slot, total, slot.steps
+
+    def _sums_of_processes(self) -> Iterator[tuple[_Slot, Tensor, int]]:
+        """Like `_own_sums`, over all processes, which all call this. It overwrites the sums."""
+        import torch
+
+        replicated = []
+        for slot in self._slots.values():
+            assert slot.total is not None
+            if hasattr(slot.weight, "to_local"):  # FSDP2 has averaged the gradients already
+                sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
+                local_part(sharded).copy_(slot.total)
+                yield slot, self._ranks.whole(sharded).cpu(), slot.steps
+            else:
+                replicated.append((slot.total, slot))
+        for totals, slots in batches(replicated, max_on_host=MAX_VALUES):
+            bucket = Bucket(totals)
+            flat = bucket.gather(totals, torch.float32)
+            # With ZeRO, only one process steps each weight. So the steps are added up too.
+            steps = torch.tensor([slot.steps for slot in slots], device="cpu")
+            self._ranks.add_up(flat)
+            self._ranks.add_up(steps)
+            yield from zip(slots, bucket.to_host(flat), steps.tolist(), strict=True)
+
+    def _clear_sums(self) -> None:
+        """Begin new sums. The tensors are only marked here, and zeroed at their next use."""
+        self._skipped.clear()
+        for group in self._groups:
+            group.is_stale = True
+        for slot in self._slots.values():
+            slot.steps = 0
+
+    def _zero_stale_sums(self) -> None:
+        for group in self._groups:
+            if group.is_stale:
+                group.total.zero_()
+                group.is_stale = False
+
+    def _drop_lookaheads(self) -> None:
+        for slot in self._slots.values():
+            slot.lookahead = None
+
+    def _is_distributed(self, weights: Sequence[Tensor]) -> bool:
+        return any(is_distributed(weight, self._ranks) for weight in weights)
+
+
+def _split_vector(
+    vector: memoryview | None, dtype: Any, weights: Sequence[Tensor]
+) -> list[Tensor | None]:
+    """Cut the beginning of a shared vector into a part for each weight."""
+    import torch
+
+    if vector is None:
+        return [None] * len(weights)
+    sizes = [weight.numel() for weight in weights]
+    parts = torch.frombuffer(vector, dtype=dtype)[: sum(sizes)].split_with_sizes(sizes)
+    return [part.view(weight.shape) for part, weight in zip(parts, weights, strict=True)]

@@ -1,0 +1,118 @@
+"""Adds the lookahead of the algorithm SCAFFOLD to the weights before an optimizer step.
+
+The *lookahead* is a shift of the weights by the outer momentum, which is the momentum of the
+model's changes from round to round. `gossipd.script.correction.gradients` applies the lookahead
+once in each round. It must not move values that the script keeps fixed, such as pruned weights. So
+it is masked before the step, and partly taken back afterwards. A *bucket* holds several weights in
+one flat tensor, and a *piece* is a slice of it that fits the CPU's cache
+(`gossipd.script.model.buckets`).
+
+Rules kept here:
+- a value whose gradient is zero gets no lookahead. Neither does a value that is exactly zero: it
+  may be pruned, and weight decay would hide that it is fixed;
+- the lookahead is taken back from a value that the optimizer then leaves unchanged, for example
+  with a learning rate of zero, or with a mask within its step;
+- taking back needs the earlier weights. They are copied only if they differ from the model in the
+  memory that the script shares with its daemon.
+
+Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from gossipd.script.model.buckets import Bucket, pieces
+from gossipd.script.model.tensors import local_part
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+
+@dataclass(frozen=True, slots=True)
+class _Piece:
+    """What is needed to take back the lookahead of one piece.
+
+    - `before`: the weights before the lookahead;
+    - `lookahead`: the shift of these weights;
+    - `gradient`: the gradient that masks the shift, or None if `lookahead` is masked already.
+    """
+
+    before: Tensor
+    lookahead: Tensor
+    gradient: Tensor | None = None
+
+    def masked(self) -> Tensor:
+        """Return the shift, with zeros where the weight or its gradient is zero."""
+        if self.gradient is None:
+            return self.lookahead
+        is_free = self.before.sign().mul_(self.gradient.sign()).abs_()
+        return is_free * self.lookahead
+
+
+@dataclass(frozen=True, slots=True)
+class Lasting:
+    """Flat tensors that stay valid after the step, so that `Lookahead` needs no copies.
+
+    - `weights`: the weights in shared memory. The script may have changed its own weights since;
+    - `gradient`: a tensor that will hold the step's uncorrected gradient after the step.
+    """
+
+    weights: Tensor
+    gradient: Tensor
+
+
+class Lookahead:
+    """The lookahead of one bucket, during one step."""
+
+    def __init__(self, bucket: Bucket, weights: Sequence[Tensor | None]) -> None:
+        """`weights` has None for the bucket's tensors that take no part."""
+        self._bucket = bucket
+        self._weights = weights
+        self._pieces: list[_Piece] = []
+
+    def add(self, lookahead: Tensor, gradient: Tensor, lasting: Lasting | None = None) -> None:
+        """Move the weights, and remember what `take_back` needs. The tensors are flat, and
+        `lookahead` has to outlast the step.
+        """
+        parts = self._parts()
+        flat = self._bucket.gather(parts, self._bucket.dtype)
+        shifts = pieces(lookahead)
+        lasting_pieces = []
+        if lasting is not None:
+            lasting_pieces = list(
+                map(_Piece, pieces(lasting.weights), shifts, pieces(lasting.gradient))
+            )
+        columns = zip(pieces(flat), shifts, pieces(gradient), strict=True)
+        for index, (values, shift, piece_gradient) in enumerate(columns):
+            masked = _Piece(values, shift, piece_gradient).masked()
+            # Copy the piece only if the shared memory does not have the same weights.
+            if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
+                self._pieces.append(lasting_pieces[index])
+            else:
+                self._pieces.append(_Piece(values.clone(), masked.to(shift.dtype)))
+            values.add_(masked)
+        self._bucket.scatter(flat, parts)
+
+    def take_back(self) -> None:
+        """Restore the values that have not changed since `add`."""
+        import torch
+
+        parts = self._parts()  # the optimizer may have replaced a weight's `data`
+        flat = self._bucket.gather(parts, self._bucket.dtype)
+        for values, piece in zip(pieces(flat), self._pieces, strict=True):
+            # Recompute the values that `add` has left. The mask is 1 where the optimizer has
+            # changed them since. There `lerp` keeps the value, and elsewhere it takes `before`.
+            moved = (piece.before + piece.masked()).to(values.dtype)
+            has_changed = moved.sub_(values).sign_().abs_()
+            torch.lerp(piece.before, values, has_changed, out=values)  # exact for 0 and 1
+        self._bucket.scatter(flat, parts)
+
+    def _parts(self) -> list[Tensor | None]:
+        return [None if weight is None else local_part(weight) for weight in self._weights]
+
+
+def _are_equal(values: Tensor, others: Tensor) -> bool:
+    return values.dtype == others.dtype and not (values - others).abs_().sum()

@@ -1,0 +1,283 @@
+"""Decide without losses whether a script's steps have made the model worse.
+
+This is the logic of the *guard* for scripts that report no loss (`gossipd.script.guard.outliers`).
+A *turn* is the script's local training in one round. An *inquiry* watches a few more steps after a
+suspicious one, and compares them with steps of the last good model.
+
+Theory of operation. Near a minimum, the squared norm of a gradient is proportional to the loss
+above that minimum. So `GradientInquiry` uses that squared norm in place of the loss
+(`gossipd.script.guard.evidence`), and the inherited parameters called `loss` hold squared norms
+here. If gossipd cannot see the gradients either, `StepInquiry` uses the lengths of the steps: after
+an accident, the steps lead back towards the good model.
+
+This evidence is weaker than losses. A gradient also grows when a model leaves a plateau, and a
+model with dead or saturated units has a small gradient. Hence the rules:
+- a gradient is a suspicious *jump* only if it is also far above the gradients of earlier turns,
+  which include the gradients of the untrained model and of hard batches;
+- larger gradients count as harm only after a single extreme batch, or if the weights have moved
+  far. Otherwise the script has changed its data, its loss or its trained layers;
+- after a recurring jump, the gradients must also be large for an untrained model;
+- a model is *wrecked* if it has moved many times the norm of its weights, so that nothing is left
+  of what it had learnt. That counts as harm, whatever its gradients are;
+- nothing is discarded if the good model's gradient is large too, or if nothing was compared.
+
+A turn's *change* is the distance by which it has moved the weights. From the base classes, an
+inquiry has `jump`, the suspicious value; `watched`, the suspected model's later values;
+`_earlier_losses`, the values before the jump, which are empty if the run's first value was the
+jump; and `_good_losses`, the good model's value on a new batch. An inquiry ends in the stage KEEP,
+WORSE (the steps are discarded) or UNKNOWN.
+
+No tensors and no I/O. Inquiries take gradients and steps as squared norms.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections import deque
+from collections.abc import Sequence
+from statistics import median
+
+from gossipd.script.guard.evidence import (
+    GROSS_CHANGE,
+    JUMP,
+    MAX_WEIGHTED,
+    MIN_SCALE,
+    WATCHED_STEPS,
+    Inquiry,
+    LossHistory,
+    Stage,
+    is_extreme,
+)
+
+# A turn's change of the weights is compared with the changes in this many earlier turns.
+RECENT_TURNS = 5
+# The usual change of a turn counts as at least this fraction of the weights' norm.
+MIN_CHANGE = 0.001
+# The largest gradient of each turn is remembered for this many turns. A guess: longer than the
+# pauses between hard batches, and than most cycles of a schedule.
+REMEMBERED_TURNS = 200
+
+
+class Movement(enum.Enum):
+    """How far a turn has moved the weights."""
+
+    USUAL = enum.auto()
+    FAR = enum.auto()  # far more than in recent turns, and by a notable part of the weights' norm
+    WRECKED = enum.auto()  # by many times the weights' norm
+
+
+class ChangeHistory:
+    """How far a script's recent turns have moved the weights. These lengths are not squared."""
+
+    def __init__(self) -> None:
+        # How far the weights had moved after the first step, and after the second step.
+        self._first_distances: list[float] = []
+        self._recent: deque[float] = deque(maxlen=RECENT_TURNS)  # each recent turn's change
+        self._turns_since_discard = math.inf
+
+    @property
+    def _is_first_turn(self) -> bool:
+        """Whether there is no earlier turn to compare with."""
+        return not self._recent
+
+    @property
+    def needs_distance(self) -> bool:
+        """Whether `add_distance` needs a value. Before the first turn has ended, the distances
+        after the first two steps take the place of earlier turns.
+        """
+        return self._is_first_turn and len(self._first_distances) < 2
+
+    def add_distance(self, distance: float) -> None:
+        """Note how far the steps so far have moved the weights."""
+        self._first_distances.append(distance)
+
+    def add(self, change: float) -> None:
+        """Remember a turn's change, if it is finite."""
+        if math.isfinite(change):
+            self._recent.append(change)
+            self._turns_since_discard += 1
+
+    def on_discard(self) -> None:
+        """Note that the guard has discarded steps."""
+        self._turns_since_discard = 0
+        self._first_distances.clear()
+
+    def is_large(self, change: float, norm: float) -> bool:
+        """Check whether a change of weights with this `norm` is far above the recent ones."""
+        usual = max(self._recent, default=max(norm, MIN_SCALE))
+        return change > JUMP * max(usual, MIN_CHANGE * norm)
+
+    def movement(self, change: float, norm: float) -> Movement:
+        """Classify a change of weights with this `norm`."""
+        scale = max(norm, MIN_SCALE)
+        if self.is_large(change, norm) and change > GROSS_CHANGE * norm:
+            return Movement.WRECKED if change > JUMP * scale else Movement.FAR
+        # The first turn has no earlier change to compare with. It is far if it exceeds the norm.
+        return Movement.FAR if self._is_first_turn and change > scale else Movement.USUAL
+
+    def inquiry_into(
+        self, change: float, norm: float, *, steps: int, has_gradients: bool
+    ) -> StepInquiry | None:
+        """Open an inquiry into a turn that has moved the weights far, or return None if the size
+        has a harmless explanation. `change` is the distance moved in `steps` steps, and `norm` is
+        the norm of the weights.
+        """
+        if not self._is_first_turn:
+            # With gradients, `GradientInquiry` judges the turn. Without them, a warm-up or a
+            # restart of the learning rate explains a change of up to the weights' whole norm.
+            is_explained = has_gradients or change <= max(norm, MIN_SCALE)
+        elif self.needs_distance:
+            is_explained = True  # one step can be compared with nothing
+        else:
+            # A new model may have a long way to go. Then its first step is long, and its second
+            # step adds at least half as much. If the second step adds less, the first batch was
+            # bad. Gradients cannot show that, because there is no earlier gradient to compare with.
+            first, second = self._first_distances
+            is_first_bad = first > max(norm, MIN_SCALE) and second < 1.5 * first
+            is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
+        if is_explained:
+            return None
+        # A model that leaves a plateau may look wrecked. Unlike an accident, that happens again
+        # after a discard. So soon after a discard, a change counts only as FAR.
+        is_repeated = self._turns_since_discard < RECENT_TURNS
+        movement = Movement.FAR if is_repeated else self.movement(change, norm)
+        usual = max(self._recent, default=0.0)
+        return StepInquiry(change, movement, usual_change=usual, steps=steps)
+
+
+class GradientHistory(LossHistory):
+    """The recent gradients of a script, and the largest one of each turn."""
+
+    max_weighted = MAX_WEIGHTED**2
+
+    def __init__(self) -> None:
+        super().__init__()
+        # The largest squared gradient norm of each turn; the last entry is the current turn's.
+        self._peaks: deque[float] = deque([0.0], maxlen=REMEMBERED_TURNS)
+
+    def begin_turn(self) -> None:
+        super().begin_turn()
+        self._peaks.append(0.0)
+
+    def forget_turn(self) -> None:
+        self._peaks[-1] = 0.0
+
+    def add(self, loss: float) -> None:
+        if 0 < loss < math.inf:  # a batch without any reward says nothing about the scale
+            super().add(loss)
+            self._peaks[-1] = max(self._peaks[-1], loss)
+
+    def is_jump(self, loss: float) -> bool:
+        # The values are squared norms, so the factor JUMP is squared too.
+        if not self.losses or loss <= JUMP**2 * max(MIN_SCALE, *self._peaks):
+            return False
+        return is_extreme(loss, median(self.losses))
+
+    def was_first_a_jump(self, loss: float) -> bool:
+        # Count a small second gradient as larger than it is, because a healthy run's first
+        # gradients may fall quickly.
+        return loss > 0 and super().was_first_a_jump(max(loss, JUMP * MIN_SCALE))
+
+
+class GradientInquiry(Inquiry):
+    """An inquiry that takes gradients in place of losses."""
+
+    jump: float
+
+    def __init__(
+        self,
+        earlier: Sequence[float],
+        jump: float,
+        movement: Movement,
+        *,
+        is_recurring: bool = False,
+    ) -> None:
+        super().__init__(earlier, jump, is_recurring=is_recurring)
+        self.movement = movement
+        """How far the suspected model has moved. The guard keeps this up to date."""
+
+    @property
+    def is_single_batch(self) -> bool:
+        if not self._earlier_losses:  # a healthy run's first gradients may fall quickly
+            return bool(self.watched) and is_extreme(self.jump, max(self.watched))
+        return super().is_single_batch
+
+    @property
+    def is_extreme(self) -> bool:
+        return super().is_extreme if self._earlier_losses else self.is_single_batch
+
+    @property
+    def accepted(self) -> list[float]:
+        if not self._earlier_losses and not self.is_single_batch:
+            return super().accepted
+        # Keep the jump out of the history. A bad record does no harm at a learning rate of 0, as in
+        # a warm-up, and must still look like a jump in the next epoch.
+        return self.watched[-1:]
+
+    def conclusion(self) -> Stage:
+        stage = super().conclusion()
+        if not any(self._earlier_losses) and not self._good_losses:
+            # Nothing was compared, and a healthy fit from small weights looks wrecked too.
+            return Stage.KEEP if stage is Stage.KEEP else Stage.UNKNOWN
+        return Stage.WORSE if stage is Stage.UNKNOWN and self._is_wrecked() else stage
+
+    def _is_wrecked(self) -> bool:
+        return self.movement is Movement.WRECKED
+
+    def _is_worse(self, loss: float) -> bool:
+        """Check whether a squared gradient norm shows harm, by this module's rules."""
+        # The good model's gradient is nearly as large as the jump, so the data are the cause.
+        if any(JUMP * good > self.jump for good in self._good_losses):
+            return False
+        if self._is_wrecked():
+            return True
+        # Large gradients count only with a second sign: a far movement, or a single extreme batch.
+        has_moved = self.movement is Movement.FAR and bool(self._earlier_losses)
+        if not has_moved and not self.is_single_batch:
+            return False
+        # This gradient and each of the last watched gradients must exceed the limit.
+        limit = max(self._limit(), MIN_SCALE) if self._is_recurring else self._limit()
+        return min(loss, *self.watched[-WATCHED_STEPS:]) > limit
+
+
+class StepInquiry(GradientInquiry):
+    """An inquiry into a turn that has moved far, by the lengths of further steps."""
+
+    def __init__(
+        self, change: float, movement: Movement, *, usual_change: float, steps: int
+    ) -> None:
+        """`change` is the distance that the weights have moved in a turn of `steps` steps, and
+        `usual_change` is that distance for a normal turn.
+        """
+        # The squared length of a normal turn's mean step takes the place of the earlier losses, and
+        # the squared length of this turn's mean step takes the place of the jump.
+        super().__init__([(usual_change / steps) ** 2], (change / steps) ** 2, movement)
+        self._distance = change  # of the suspected model from the good one
+
+    @property
+    def is_single_batch(self) -> bool:
+        return False  # the change of a whole turn does not show which batch has caused it
+
+    @property
+    def is_extreme(self) -> bool:
+        return False
+
+    @property
+    def accepted(self) -> list[float]:
+        return []
+
+    def step_to(self, distance: float) -> float:
+        """Return the squared length of a step that has ended at `distance` from the good model. For
+        a step of the suspected model, only the part that leads back to the good model counts.
+        """
+        if self.stage is Stage.GOOD:
+            return distance * distance
+        back = max(0.0, self._distance - distance)
+        self._distance = distance
+        return back * back if math.isfinite(distance) else math.inf
+
+    def _is_rate_ruled_out(self) -> bool:
+        # If the learning rate were the cause, the good model's step in the stage GOOD would have
+        # been long too. So no further test is needed.
+        return True

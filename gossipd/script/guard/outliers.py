@@ -1,0 +1,439 @@
+"""The *guard* of a training script (`training.guard`): it discards steps that have wrecked the
+model, such as those after a batch with a corrupt record. Such a batch may leave the weights intact,
+and still inflate Adam's second moments or BatchNorm's running statistics. The guard then keeps the
+steps, and repairs only these.
+
+Terms:
+- a *turn* is the script's local training in one round. At its end, the script *hands in* its
+  weights to the *learner*, the daemon's process that mixes them with those of other peers;
+- a *jump* is a loss far above the recent losses;
+- an *inquiry* decides, in a few further steps, whether a jump or a large update has made the model
+  worse. Until then, the script's current model is *suspected*;
+- to *cut* an optimizer's second moments is to clamp them to their last good size;
+- a turn's *change* is the Euclidean distance by which it has moved the parameters. It is *gross* if
+  it exceeds the fraction GROSS_CHANGE of their norm.
+
+A suspicion only delays an update. Steps are discarded on evidence that they have made the model
+worse (`gossipd.script.guard.evidence`), or by the learner if a value is not finite. A script that
+reports no losses is judged by its gradients or its steps
+(`gossipd.script.guard.evidence_without_loss`).
+
+Theory of operation. The learner's copy of the model does not change during a turn, so that copy is
+the last good model. An inquiry loads the good model into the script for a step or two, and keeps
+the suspected model aside meanwhile. A turn is not handed in while an inquiry is open. The next turn
+is shorter by the extra steps.
+
+An inquiry's `stage` says which model it needs next: the suspected model (WATCH, and later CONFIRM),
+or the good model (GOOD and GOOD_AFTER_STEP). It ends in KEEP, WORSE or, undecided, in UNKNOWN. A
+plain `Inquiry` judges losses, a `GradientInquiry` gradient norms, and a `StepInquiry` the lengths
+of steps. `Recovery` does all work on the tensors.
+
+Example: the losses are 0.4, 0.5, 0.4 and then 900, which opens an inquiry. The next three losses
+are about 8. The guard loads the good model, whose loss on the next batch is 0.4. It brings the
+suspected model back, whose loss is still 8. So it discards the turn's steps, and the script goes on
+from the good model.
+
+Rules kept here:
+- without a suspicion, nothing is changed, and no step is moved to another turn;
+- losses that are on a GPU or in several processes are slow to read, so they are read at the end of
+  a turn. They are read after each step only during an inquiry and in the last steps of the run;
+- all processes decide on the same numbers, so they do the same collective operations;
+- a script may plan for exactly the run's steps. It is asked for more only if its very last steps
+  have changed the model or its statistics grossly, and nothing else can decide.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.script.guard.evidence import GROSS_CHANGE, MIN_SCALE, Inquiry, LossHistory, Stage
+from gossipd.script.guard.evidence_without_loss import (
+    ChangeHistory,
+    GradientHistory,
+    GradientInquiry,
+    Movement,
+    StepInquiry,
+)
+from gossipd.script.guard.recovery import Recovery, SuspectedModel
+from gossipd.script.guard.running_statistics import RunningStatistics
+from gossipd.script.guard.signals import StepSignals
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.transport.connection import Attachment
+
+# A turn is extended by at most this many steps, which the longest inquiry needs.
+MAX_EXTRA_STEPS = 12
+# In this many steps, a momentum of 0.9 falls to a billionth.
+BAD_MOMENTUM_STEPS = 200
+
+# The stages of an inquiry in which the script trains the good model, not the suspected model.
+ON_GOOD_MODEL = (Stage.GOOD, Stage.GOOD_AFTER_STEP)
+FINAL_STAGES = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
+
+
+@dataclass
+class _Turn:
+    """What the guard knows of the current turn."""
+
+    attachment: Attachment
+    norm: float  # the norm of the parameters at the turn's beginning
+    # Watches BatchNorm's running statistics.
+    statistics: RunningStatistics
+    earlier_losses: list[float]  # the losses of earlier turns
+    checked_steps: int = 0  # the turn's number of steps at the last check
+    has_loss: bool = False  # whether the script has reported a loss in this turn
+    # Whether `_judge_change` has checked how far the turn has moved the weights.
+    is_change_judged: bool = False
+    # False once the weights have a NaN or an infinity. The guard then stops judging the turn,
+    # because the learner discards it anyway.
+    is_finite: bool = True
+    # Whether the turn's change is gross and still undecided. Only then, or for suspected running
+    # statistics, may the guard ask for steps beyond the run's end.
+    is_gross: bool = False
+
+
+class ScriptGuard:
+    """Judges the steps of a script's turns."""
+
+    def __init__(self, trained: TrainedModel, recovery: Recovery, ranks: Ranks) -> None:
+        self.changes = 0
+        """How often the guard has overwritten the script's weights or running statistics."""
+        self.discarded = 0
+        """How many of this turn's first steps were discarded."""
+        self.finding = ""
+        """What the guard has found in this turn: '' (nothing), 'worse' (steps were discarded),
+        'moments' or 'statistics' (these were repaired), or 'unknown' (a suspicion stayed
+        undecided).
+        """
+        self.has_interfered = False
+        """Whether the guard has loaded the good model or cut second moments in this turn."""
+        self._trained = trained
+        self._recovery = recovery
+        self._ranks = ranks
+        self._turn: _Turn | None = None
+        # Collects each step's loss and gradient norm until they are read.
+        self._signals = StepSignals(recovery.gradient_norms, ranks)
+        # The recent values with which a new value is compared. It is replaced by a
+        # `GradientHistory` if the script reports no losses.
+        self._history = LossHistory()
+        # The changes of the recent turns. It decides whether this turn's change is unusually large.
+        self._turn_changes = ChangeHistory()
+        self._inquiry: Inquiry | None = None
+        # The suspected model, set aside while the script has the good model; otherwise None.
+        self._suspect: SuspectedModel | None = None
+        # The guard cannot reset the momentum of an optimizer that it does not know. For this many
+        # further steps, that momentum may still hold the gradient of a discarded batch.
+        self._bad_momentum_steps = 0
+
+    @property
+    def has_judged(self) -> bool:
+        """Whether this turn has had losses to be judged by."""
+        return self._turn is not None and self._turn.has_loss
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether the turn needs further steps before it is handed in."""
+        if self._turn is None or not self._turn.is_finite:
+            return False
+        return self._inquiry is not None or self._turn.statistics.is_suspected
+
+    def begin_turn(self, attachment: Attachment, norm: float) -> None:
+        """Begin to watch a turn. `attachment` gives access to the learner's copy of the model, and
+        `norm` is the norm of that copy's parameters.
+        """
+        statistics = RunningStatistics(self._trained.modules, self._ranks)
+        self._turn = _Turn(attachment, norm, statistics, self._history.losses)
+        self._history.begin_turn()
+        self._signals.begin_turn()
+        self._recovery.find_optimizers()
+
+    def end_turn(self, change: float | None = None) -> None:
+        """Reset the state of the turn. `change` is the distance that the parameters have moved, or
+        None if the turn is not handed in.
+        """
+        if change is not None:
+            self._turn_changes.add(change)
+        self._turn = None
+        self._inquiry = None
+        self._suspect = None
+        self._signals.end_turn(goes_on=change is not None or self.discarded > 0)
+        self.discarded = 0
+        self.finding = ""
+        self.has_interfered = False
+
+    def add(self, loss: Any) -> None:
+        """Note a step's loss, without reading it."""
+        self._signals.add_loss(loss)
+
+    def after_step(self, steps: int, *, turn_left: int, run_left: float) -> None:
+        """Check the turn, which has `steps` steps so far. `turn_left` and `run_left` are the
+        planned steps that remain in the turn and in the run. They are negative beyond the planned
+        end.
+        """
+        turn = self._turn
+        if turn is None or not turn.is_finite or steps == turn.checked_steps:
+            return
+        # At least one step is new. `steps` may still have fallen, because the steps that GradScaler
+        # has skipped are subtracted only when they become known.
+        self._signals.add_steps(max(1, steps - turn.checked_steps))
+        turn.checked_steps = steps
+        # Before the first turn has ended, the good size of the second moments is the size after the
+        # first step. `distrust_first_step` withdraws it if that step may have been the accident.
+        self._recovery.measure_first_step()
+        # In the first turn, there is no earlier turn to compare with. Measure the first two steps
+        # instead.
+        if self._turn_changes.needs_distance:
+            self._turn_changes.add_distance(self._change(turn))
+        # Reading the losses may be slow. It is necessary while a suspicion is open, at the turn's
+        # end, and near the run's end, where later there would be no steps left for an inquiry.
+        needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
+        if not needs_check and not self._signals.is_free_to_read:
+            return
+        # First check: each step's loss. Several steps may be read at once, but the model can be
+        # switched only after the latest step. `is_due` means that the turn would end now.
+        steps_left = self._steps_left(turn, turn_left, run_left)
+        values = self._read(turn)
+        for number, value in enumerate(values, 1):
+            is_latest = number == len(values)
+            is_due = is_latest and turn_left <= 0
+            self._judge(turn, value, steps_left, is_latest=is_latest, is_due=is_due)
+        # Second check, at the turn's end: how far the weights have moved.
+        if turn.is_finite and turn_left <= 0 and not turn.is_change_judged:
+            self._judge_change(turn)
+        # Third check: BatchNorm's running statistics. `check` returns True if it has repaired them.
+        if turn.is_finite and needs_check and self._inquiry is None and turn.statistics.check():
+            self.finding = self.finding or "statistics"
+            self.changes += 1
+        if not self._steps_left(turn, turn_left, run_left):
+            self.conclude()
+
+    def conclude(self) -> None:
+        """End an open inquiry with the evidence so far, because no further step comes."""
+        if (turn := self._turn) is None:
+            return
+        if self._inquiry is not None:
+            self._inquiry.stage = self._inquiry.conclusion()
+            self._apply_stage(turn, self._inquiry)
+        if turn.statistics.is_suspected:
+            turn.statistics.drop_suspicion()
+            self.finding = self.finding or "unknown"
+
+    def _steps_left(self, turn: _Turn, turn_left: int, run_left: float) -> int:
+        """Return how many further steps an inquiry may use."""
+        may_pass_end = turn.is_gross or turn.statistics.is_suspected
+        steps = turn_left + MAX_EXTRA_STEPS
+        return max(0, steps if may_pass_end else int(min(steps, run_left)))
+
+    def _read(self, turn: _Turn) -> list[float]:
+        """Return the values by which the new steps are judged: their losses or, for a script
+        without losses, their squared gradient norms. During a `StepInquiry`, the value is the
+        squared length of the step.
+        """
+        readings = self._signals.read()
+        if readings.losses:
+            turn.has_loss = True
+        if isinstance(self._inquiry, StepInquiry):
+            return [self._inquiry.step_to(self._change(turn))]
+        needs_gradients = self._signals.lacks_losses and self._recovery.gradient_norms.can_measure
+        # Losses and gradient norms cannot be compared with each other, so a switch between them
+        # starts a new history. An open inquiry keeps the kind of value with which it began.
+        if self._inquiry is None and needs_gradients != self._uses_gradients:
+            self._history = GradientHistory() if needs_gradients else LossHistory()
+            turn.earlier_losses = []
+        return readings.gradients if self._uses_gradients else readings.losses
+
+    @property
+    def _uses_gradients(self) -> bool:
+        return isinstance(self._history, GradientHistory)
+
+    def _has_gradients(self, turn: _Turn) -> bool:
+        """Check whether gradients were read in the turn's second half. An optimizer may show only
+        its first steps: the replays of a CUDA graph run no hooks."""
+        return self._uses_gradients and self._signals.steps_since_gradient < turn.checked_steps / 2
+
+    def _change(self, turn: _Turn) -> float:
+        """Return the distance of the script's parameters from the last good model. All processes
+        get the same number.
+        """
+        return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
+
+    def _movement(self, turn: _Turn) -> Movement:
+        """Classify the turn's change so far as USUAL, FAR or WRECKED, by comparing it with earlier
+        turns and with the norm of the parameters.
+        """
+        return self._turn_changes.movement(self._change(turn), turn.norm)
+
+    def _judge(
+        self, turn: _Turn, value: float, steps_left: int, *, is_latest: bool, is_due: bool
+    ) -> None:
+        """Pass one step's loss or squared gradient norm to the open inquiry, or open an inquiry if
+        the value is a jump.
+        """
+        self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
+        # Infinity also stands for NaN. Such a loss need not have spoilt the weights, so check them.
+        if value == math.inf and turn.is_finite and self._suspect is None:
+            turn.is_finite = self._recovery.are_finite(turn.attachment)
+        if not turn.is_finite:  # the learner needs no further evidence
+            self._inquiry = None
+            self._history.forget_turn()
+            return
+        if self._inquiry is None:
+            # The run's first value has nothing to be compared with. It is recognized as a jump only
+            # now, because the second value is far lower. The inquiry has no earlier good values,
+            # and gets the second value below. The history forgets the first value.
+            if self._history.was_first_a_jump(value):
+                self._open_inquiry(turn, [], self._history.first)
+                self._history = type(self._history)()
+                self._recovery.distrust_first_step()
+            elif self._history.is_jump(value):
+                self._open_inquiry(turn, self._history.losses, value)
+                return
+            else:
+                self._history.add(value)
+                return
+        inquiry = self._inquiry
+        assert inquiry is not None
+        # Gradients alone are weak evidence, so this inquiry also needs to know how far the
+        # suspected model has moved. A `StepInquiry` keeps the movement with which it began.
+        if type(inquiry) is GradientInquiry and inquiry.stage is Stage.WATCH:
+            inquiry.movement = self._movement(turn)
+        inquiry.add(value, steps_left=steps_left, is_latest=is_latest, is_due=is_due)
+        self._apply_stage(turn, inquiry)
+
+    def _judge_change(self, turn: _Turn) -> None:
+        """Open an inquiry if the turn has moved the weights unusually far. This catches a bad
+        record that does not have a large loss itself.
+        """
+        # The change says nothing about the turn while the good model is loaded, or after a discard.
+        if self._suspect is not None or self.discarded:
+            return
+        turn.is_change_judged = True
+        change = self._change(turn)
+        is_large = self._turn_changes.is_large(change, turn.norm)
+        inquiry = self._inquiry
+        # Step 1: decide whether the guard may ask for steps beyond the run's end. That needs a
+        # gross change, and a suspicion that the evidence so far cannot settle.
+        if inquiry is None:
+            is_undecided = is_large
+        else:
+            is_undecided = inquiry.conclusion() is Stage.UNKNOWN and (
+                is_large or inquiry.is_extreme
+            )
+        turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
+        # Step 2: decide whether a new inquiry is needed. An open inquiry is enough, unless it waits
+        # for gradients that no longer come.
+        have_gradients_ended = self._uses_gradients and not self._has_gradients(turn)
+        if self.has_interfered or (inquiry is not None and not have_gradients_ended):
+            return
+        if not is_large or change == math.inf:  # the learner holds back what is not finite
+            return
+        # Step 3: open the inquiry.
+        if self._signals.lacks_losses or not turn.has_loss:
+            self._inquire_by_steps(turn, change)
+        else:
+            self._inquire_by_losses(turn)
+
+    def _inquire_by_steps(self, turn: _Turn, change: float) -> None:
+        """Open an inquiry into a large change of a script without losses, unless the change has a
+        harmless explanation. The inquiry compares the lengths of further steps.
+        """
+        inquiry = self._turn_changes.inquiry_into(
+            change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
+        )
+        if inquiry is not None:
+            self._inquiry = inquiry
+            turn.statistics.drop_suspicion()
+
+    def _inquire_by_losses(self, turn: _Turn) -> None:
+        """Open an inquiry into a large change of a script that reports losses."""
+        # The losses of earlier turns count as good. A higher learning rate may raise the loss
+        # slowly, but not beyond an untrained model's loss. So MIN_SCALE, which is about that loss,
+        # and the run's first loss count as good too. In the first turn, that loss is not trusted.
+        good_losses = [MIN_SCALE, *turn.earlier_losses]
+        if turn.earlier_losses and self._history.first is not None:
+            good_losses.append(self._history.first)
+        else:
+            self._recovery.distrust_first_step()
+        self._open_inquiry(turn, good_losses, None)
+
+    def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
+        """Open an inquiry. `earlier` has the values of good models. `jump` is the suspicious value,
+        or None if the turn's large change is the reason.
+        """
+        is_recurring = jump is not None and self._history.is_recurring(jump)
+        if self._uses_gradients and jump is not None:
+            self._inquiry = GradientInquiry(
+                earlier, jump, self._movement(turn), is_recurring=is_recurring
+            )
+        else:
+            self._inquiry = Inquiry(
+                earlier,
+                jump,
+                has_bad_momentum=self._bad_momentum_steps > 0,
+                is_recurring=is_recurring,
+            )
+        turn.statistics.drop_suspicion()
+
+    def _apply_stage(self, turn: _Turn, inquiry: Inquiry) -> None:
+        """Give the script the model that the inquiry's stage needs. If the stage is final, close
+        the inquiry, and discard or keep the steps.
+        """
+        # Load the good model: for a comparison (GOOD), which first saves the suspected model, or
+        # to discard the steps (WORSE).
+        if inquiry.stage in (Stage.GOOD, Stage.WORSE):
+            if self._suspect is None and inquiry.stage is Stage.GOOD:
+                self._suspect = self._recovery.set_aside(turn.attachment)
+            self._recovery.return_to_good(turn.attachment)
+            self.has_interfered = True
+            self.changes += 1
+        elif inquiry.stage not in ON_GOOD_MODEL and self._suspect is not None:
+            # The comparison is over, so go on with the suspected model.
+            self._recovery.bring_back(turn.attachment, self._suspect)
+            self._suspect = None
+            self.changes += 1
+        if inquiry.stage not in FINAL_STAGES:
+            return
+        self._inquiry = None
+        self._suspect = None
+        if inquiry.stage is Stage.WORSE:
+            self._discard(turn, inquiry)
+        else:
+            self._keep(inquiry)
+
+    def _discard(self, turn: _Turn, inquiry: Inquiry) -> None:
+        """Record that the turn's steps so far are discarded. The good model is already loaded."""
+        self.discarded = turn.checked_steps
+        self.finding = "worse"
+        self._turn_changes.on_discard()
+        self._history.forget_turn()
+        # Remember the jump. If a moderate one recurs, it is taken for a rare class with a large
+        # class weight, which has to be learnt. A `StepInquiry` has no loss or gradient to remember.
+        if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
+            self._history.on_undone(inquiry.jump)
+        elif not turn.earlier_losses:
+            # The first turn's large change has opened the inquiry, so all recorded values may come
+            # from a spoilt model. Begin an empty history of the same kind.
+            self._history = type(self._history)()
+        # `is_single_batch` means that one value was far above those after it, as for a bad record.
+        if inquiry.is_single_batch and not self._recovery.knows_optimizers:
+            self._bad_momentum_steps = BAD_MOMENTUM_STEPS
+
+    def _keep(self, inquiry: Inquiry) -> None:
+        """Keep the steps. After a single extreme batch, also repair the optimizer's second
+        moments.
+        """
+        if inquiry.stage is Stage.UNKNOWN:
+            self.finding = self.finding or "unknown"
+        # A huge gradient inflates Adam's second moments, which would make later steps tiny. The
+        # jump is kept out of the history, so that the same batch is noticed when it comes again.
+        if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():
+            assert inquiry.jump is not None
+            self._history.on_undone(inquiry.jump)
+            self.finding = self.finding or "moments"
+            self.has_interfered = True
+            self._history.add(inquiry.watched[-1])
+            return
+        for value in inquiry.accepted:
+            self._history.add(value)

@@ -1,0 +1,418 @@
+"""Measures, copies and restores a script's weights and optimizer state for the guard.
+
+The *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`). While
+it decides, in an *inquiry*, the current model is *suspected* and is set aside. A *turn* is the
+script's local training in one round. The *learner* is the daemon's process that mixes the script's
+weights with those of other peers.
+
+The learner has the last good model, so the script needs no copy of it. The script copies only the
+tensors that are trained but not exchanged. During an inquiry, it also copies the suspected model
+and the state of its optimizers. All copies are on the CPU.
+
+The learner judges each turn too. `measure` gives it the norms for that: of the turn's change, of
+the second moments (Adam's running mean of squared gradients), and of BatchNorm's statistics. If the
+learner accepts the turn, `keep` makes the measured state the good one. Otherwise `undo` is called.
+
+A `WeightState` is an optimizer's state for one weight: `entries` is the optimizer's own dictionary,
+and `floats` has its float tensors under torch's names. `editing` yields such a tensor's values for
+a change in place, even if the tensor is quantized.
+
+Rules kept here:
+- an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
+  each tensor of second moments is *cut* (clamped) to the largest value that it had after the last
+  good turn. A fresh state would begin with full-sized steps in all weights, without a warm-up;
+- Adam's steps look normal after an extreme gradient, but its large second moments then stop the
+  learning for thousands of steps. `cut_moments` repairs them without discarding the update;
+- if the script has several processes, the largest value of any process counts.
+"""
+
+from __future__ import annotations
+
+import math
+import weakref
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.guard.evidence import JUMP, MIN_SCALE
+from gossipd.script.guard.gradient_norms import GradientNorms
+from gossipd.script.guard.running_statistics import running_statistics
+from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.hooks.step_hooks import listen_to_steps
+from gossipd.script.model.buckets import norms
+from gossipd.script.model.tensors import local_part
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.optimization.optimizer_state import (
+    ExactCopy,
+    WeightState,
+    dense_tensors,
+    drop_momentum,
+    editing,
+    weight_states,
+)
+from gossipd.script.optimization.slow_weights import make_equal
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import Message
+from gossipd.script.transport.connection import Attachment
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+# The keys of an optimizer's state with the scale of its gradients, in torch and transformers.
+SECOND_MOMENTS = (
+    *("exp_avg_sq", "max_exp_avg_sq", "exp_inf", "square_avg", "sum"),
+    *("row_var", "col_var", "variance", "exp_avg_sq_row", "exp_avg_sq_col"),
+)
+# Second moments are cut to no less, so that Adam's ε of 1e-8 does not swallow the momentum.
+MIN_MOMENT = 1e-12
+
+
+@dataclass(frozen=True)
+class SuspectedModel:
+    """A model that was set aside during an inquiry.
+
+    - `vector`: the exchanged weights as float32; None in all processes but the first;
+    - `unshared`: each tensor that is trained but not exchanged, with its copy;
+    - `state`: the tensors of the optimizers' state;
+    - `steps`: the optimizers' step counters.
+    """
+
+    vector: memoryview | None
+    unshared: list[tuple[Tensor, ExactCopy]]
+    state: list[tuple[dict[str, Any], str, ExactCopy]]  # a weight's state, a key, and its copy
+    steps: list[tuple[dict[str, Any], int]]  # for states whose `step` is a plain number
+
+
+class Recovery:
+    """Measures a script's turns, and keeps what the learner's model cannot bring back."""
+
+    def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self.gradient_norms = GradientNorms()
+        if optimizers is not None:
+            self.gradient_norms.follow(optimizers)
+        self._trained = trained
+        self._optimizers = optimizers
+        self._ranks = ranks
+        # By the index of a parameter group: the sum of its learning rates in this turn's steps.
+        self._rate_sums: dict[int, Any] = {}
+        self._steps_in_rate_sums = 0  # the number of steps in each sum
+        self._mixed_statistics_norm = 0.0  # of BatchNorm's statistics, after the last mixing
+        # Each tensor that is trained but not exchanged, with its copy from the last good turn.
+        self._unshared_copies: list[tuple[Tensor, ExactCopy]] = []
+        # The largest second moments, by a weight's id and the key in its state: at the last
+        # measurement, and after the last good turn.
+        self._moments: dict[tuple[int, str], float] = {}
+        self._good_moments: dict[tuple[int, str], float] = {}
+        self._steps = 0  # all steps of the script so far
+        self._steps_at_good_moments = 0
+        self._are_good_moments_from_first_step = False
+        self._were_optimizers_given = optimizers is not None
+        # The optimizers that `before_step` has examined, whether or not it has adopted them.
+        self._seen_optimizers: weakref.WeakSet[Any] = weakref.WeakSet()
+        # The result of `change`, cached until the weights change.
+        self._change: float | None = None
+
+    @property
+    def knows_optimizers(self) -> bool:
+        """Whether `undo` can drop the script's momentum."""
+        return self._optimizers is not None
+
+    def find_optimizers(self) -> None:
+        """From now on, notice the torch optimizers of a script that has named none."""
+        if not self._were_optimizers_given and self._trained.exchanged():
+            listen_to_steps(self)
+
+    def before_step(self, optimizer: Any) -> None:
+        """Adopt an optimizer that begins its first step, if it trains exchanged weights. It
+        replaces the known optimizers of the same weights.
+        """
+        if optimizer in self._seen_optimizers:
+            return
+        self._seen_optimizers.add(optimizer)
+        weights = weights_in([optimizer])
+        if weights.isdisjoint(map(id, self._trained.exchanged())):
+            return
+        others = [known for known in self._all_optimizers() if not weights & weights_in([known])]
+        self._optimizers = Optimizers([*others, optimizer])
+        self.gradient_norms.follow(self._optimizers, stepping=optimizer)
+
+    def on_mixed(self, attachment: Attachment) -> None:
+        """Measure BatchNorm's statistics after the mixing, so that the guard does not blame this
+        script for their change."""
+        self._mixed_statistics_norm = (
+            self._statistics_norm() if attachment.welcome.exchanges_buffers else 0.0
+        )
+
+    def after_step(self) -> None:
+        """Count a step, and add its learning rates to the turn's sums."""
+        self._steps += 1
+        self._steps_in_rate_sums += 1
+        self._change = None
+        for number, group in enumerate(self._groups()):
+            if group.get("lr") is not None:
+                self._rate_sums[number] = self._rate_sums.get(number, 0.0) + group["lr"]
+
+    def change(self, attachment: Attachment) -> float:
+        """Compute the parameters' distance from the learner's; 0 in all but the first process."""
+        if self._change is None:
+            self._change = self._trained.weights.distance(_shared_model(attachment))
+        return self._change
+
+    def are_finite(self, attachment: Attachment) -> bool:
+        """Check whether all values are finite that would be written. All processes call this."""
+        # If the distance from the learner's model is finite, the parameters are finite too. That
+        # shortcut is valid only for a single process.
+        are_parameters_finite = (
+            self._ranks.count == 1 and self._change is not None and math.isfinite(self._change)
+        )
+        buffers = attachment.welcome.exchanges_buffers
+        return self._ranks.all(
+            self._trained.weights.are_finite(buffers=buffers, parameters=not are_parameters_finite)
+        )
+
+    def forget_change(self) -> None:
+        """Drop the cached distance, because the script may have changed its weights since its last
+        step.
+        """
+        self._change = None
+
+    def measure(self, attachment: Attachment) -> Message:
+        """Return the norms by which the learner judges a turn: the field `sizes` in
+        `gossipd.script.protocol`. All processes call this.
+        """
+        change = self.change(attachment)
+        self._change = None
+        self._measure_moments()
+        exchanged = set(map(id, self._trained.exchanged()))
+        # A second moment is a squared gradient. So the root of the sum of each tensor's largest
+        # moment has the scale of a gradient's norm.
+        squares = sum(
+            value for (weight_id, _), value in self._moments.items() if weight_id in exchanged
+        )
+        moments, statistics = self._ranks.largest([math.sqrt(squares), self._statistics_norm()])
+        return {
+            "change": change,
+            "moments": moments,
+            "statistics": statistics,
+            "mixed_statistics": self._mixed_statistics_norm,
+            "rate": self._take_rate(exchanged),
+        }
+
+    def on_attached(self, attachment: Attachment) -> None:
+        """Treat the state with which the script attaches as a good one."""
+        self._measure_moments()
+        self.keep(attachment)
+
+    def keep(self, attachment: Attachment) -> None:
+        """Remember the state that was measured last as the good one."""
+        self._good_moments = self._moments
+        self._steps_at_good_moments = self._steps
+        self._are_good_moments_from_first_step = False
+        self._unshared_copies.clear()
+        tensors = self._unshared_tensors(attachment)
+        self._unshared_copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
+
+    def measure_first_step(self) -> None:
+        """After the script's first step, record the second moments as good, unless some are known.
+        A new optimizer has no second moments before that step.
+        """
+        if self._steps == 1 and not self._good_moments:
+            self._measure_moments()
+            self._good_moments = self._moments if math.isfinite(sum(self._moments.values())) else {}
+            self._steps_at_good_moments = 1
+            self._are_good_moments_from_first_step = True
+
+    def distrust_first_step(self) -> None:
+        """Forget the second moments from the first step, because that step may have been an
+        accident.
+        """
+        if self._are_good_moments_from_first_step:
+            self._good_moments = {}
+
+    def set_aside(self, attachment: Attachment) -> SuspectedModel:
+        """Copy the script's model and its optimizers' state. All processes call this."""
+        model = _shared_model(attachment)
+        vector = None if model is None else memoryview(bytearray(model.nbytes))
+        self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
+        unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._unshared_copies]
+        copies = [
+            (state.entries, key, ExactCopy.of(tensor))
+            for state in weight_states(self._all_optimizers())
+            for key, tensor in dense_tensors(state.entries).items()
+        ]
+        steps = [
+            (state.entries, state.entries["step"])
+            for state in weight_states(self._all_optimizers())
+            if isinstance(state.entries.get("step"), int)
+        ]
+        return SuspectedModel(vector, unshared, copies, steps)
+
+    def bring_back(self, attachment: Attachment, suspect: SuspectedModel) -> None:
+        """Continue from a model that was set aside. All processes call this."""
+        self._trained.weights.replace(suspect.vector, buffers=attachment.welcome.exchanges_buffers)
+        self._change = None
+        _put_back(suspect.unshared)
+        _put_back([(state[key], copy) for state, key, copy in suspect.state])
+        for state, steps in suspect.steps:
+            state["step"] = steps
+
+    def return_to_good(self, attachment: Attachment) -> None:
+        """Continue from the learner's model. All processes call this."""
+        self._trained.weights.replace(
+            _shared_model(attachment), buffers=attachment.welcome.exchanges_buffers
+        )
+        self._change = None
+        self.undo()
+        # Optimizers with their own copies of the weights, such as Lookahead, would otherwise bring
+        # the discarded steps back.
+        make_equal(self._optimizers)
+
+    def cut_moments(self) -> bool:
+        """Cut second moments that have jumped, and the momentum with them, so that the next step
+        stays the same. Returns whether they had jumped. All processes call this."""
+        self._measure_moments()
+        limits = [self._moment_limit(key) for key in self._moments]
+        current, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
+        # Compare on the scale of gradients. The moments have jumped only if they are JUMP times
+        # their good size, and also large in absolute terms.
+        if math.sqrt(current) <= max(JUMP * math.sqrt(good), MIN_SCALE):
+            return False
+        if not self._good_moments:  # there is no good size to cut to, so reset the state
+            self._repair_optimizers()
+            return True
+        for state in weight_states(self._all_optimizers()):
+            for key, tensor in state.floats.items():
+                if key == "grad_avg":  # centred RMSprop's mean gradient; see `_repair`
+                    with editing(tensor) as values:
+                        values.zero_()
+                elif (id(state.weight), key) in self._good_moments:
+                    limit = self._moment_limit((id(state.weight), key))
+                    _cut_moment(state, key, max(limit, MIN_MOMENT))
+        return True
+
+    def undo(self) -> None:
+        """Put back the tensors that are not exchanged, and repair the optimizers. The caller has
+        already replaced the exchanged weights by the learner's.
+        """
+        _put_back(self._unshared_copies)
+        self._repair_optimizers()
+
+    def _repair_optimizers(self) -> None:
+        """Remove the traces of discarded steps from the optimizers: drop the momentum, and repair
+        all other state.
+        """
+        if self._optimizers is None:
+            return
+        drop_momentum(self._optimizers.all)
+        for state in weight_states(self._all_optimizers()):
+            for key, tensor in state.floats.items():
+                with editing(tensor) as values:
+                    self._repair(state, key, values)
+        for optimizer in self._all_optimizers():
+            if type(optimizer).__name__ == "LBFGS":  # its state is a history of the steps
+                optimizer.state.clear()
+
+    def _repair(self, state: WeightState, key: str, values: Tensor) -> None:
+        """Repair one tensor of a weight's optimizer state, in place. Second moments are cut to
+        their good size. In other tensors, only NaN and infinity are replaced, by 0.
+        """
+        if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
+            values.zero_()
+        elif key not in SECOND_MOMENTS:
+            values.nan_to_num_(0.0, 0.0, 0.0)
+        elif limit := self._moment_limit((id(state.weight), key)):
+            values.nan_to_num_(limit).clamp_(max=limit)
+        else:
+            values.zero_()
+            # The weight has had no good step, so its state starts anew, and Adam's bias correction
+            # with it. Multiplying by 0 keeps the counter's type, tensor or number.
+            if "step" in state.entries:
+                state.entries["step"] = state.entries["step"] * 0
+
+    def _moment_limit(self, key: tuple[int, str]) -> float:
+        """Return the value to which a tensor of second moments is cut; 0 if no good value is known.
+        `key` is the weight's id and the key in its state. In a new optimizer, second moments grow
+        with the number of steps, so the limit grows in the same proportion.
+        """
+        growth = self._steps / self._steps_at_good_moments if self._steps_at_good_moments else 1.0
+        return growth * self._good_moments.get(key, 0.0)
+
+    def _take_rate(self, exchanged: set[int]) -> float:
+        """Return the sum over the parameter groups of: the turn's mean learning rate times the
+        square root of the number of trained values. Then reset the sums of the rates.
+
+        The result is about the length of one step of Adam. So the learner's limit for a turn's
+        change also grows when a script begins to train layers that were exchanged all along.
+        `exchanged` has the ids of the weights that count.
+        """
+        total = 0.0
+        for number, group in enumerate(self._groups()):
+            trained = [
+                weight
+                for weight in group["params"]
+                if weight.requires_grad and id(weight) in exchanged
+            ]
+            values = sum(weight.numel() for weight in trained)
+            total += float(self._rate_sums.get(number, 0.0)) * math.sqrt(max(1, values))
+        rate = total / max(1, self._steps_in_rate_sums)
+        self._rate_sums.clear()
+        self._steps_in_rate_sums = 0
+        return rate
+
+    def _measure_moments(self) -> None:
+        """Store the largest value of each tensor of second moments in `_moments`."""
+        moments = {
+            (id(state.weight), key): tensor
+            for state in weight_states(self._all_optimizers())
+            for key, tensor in state.floats.items()
+            if key in SECOND_MOMENTS
+        }
+        self._moments = dict(zip(moments, norms(list(moments.values()), math.inf), strict=True))
+
+    def _statistics_norm(self) -> float:
+        """Return the Euclidean norm of all running statistics, such as BatchNorm's."""
+        tensors = running_statistics(self._trained.modules)
+        return math.hypot(*norms([local_part(tensor) for tensor in tensors], 2))
+
+    def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
+        """List the tensors that training may change, and that the learner does not have."""
+        trained = self._trained
+        # The script has declared these *personal*: they are never exchanged.
+        tensors = [*trained.declared.personal().values()]
+        for group in self._groups():
+            tensors += [weight for weight in group["params"] if weight.requires_grad]
+        exchanged = trained.exchanged()
+        # `exchanged` has the parameters first, and then the buffers. If the job exchanges no
+        # buffers, the learner does not have them, so they must be copied here.
+        if not attachment.welcome.exchanges_buffers:
+            tensors += exchanged[len(trained.weights.parameters) :]
+            exchanged = exchanged[: len(trained.weights.parameters)]
+        ids = set(map(id, exchanged))
+        return list({id(tensor): tensor for tensor in tensors if id(tensor) not in ids}.values())
+
+    def _groups(self) -> list[dict[str, Any]]:
+        return [group for optimizer in self._all_optimizers() for group in optimizer.param_groups]
+
+    def _all_optimizers(self) -> list[Any]:
+        return [] if self._optimizers is None else self._optimizers.all
+
+
+def _shared_model(attachment: Attachment) -> memoryview | None:
+    return attachment.segments.model if attachment.segments else None
+
+
+def _put_back(copies: list[tuple[Tensor, ExactCopy]]) -> None:
+    for tensor, copy in copies:
+        copy.write_to(tensor)
+
+
+def _cut_moment(state: WeightState, key: str, limit: float) -> None:
+    """Clamp a tensor of second moments to `limit`. Scale Adam's momentum down to match, so that the
+    next step stays the same.
+    """
+    with editing(state.floats[key]) as values:
+        if key in ("exp_avg_sq", "exp_inf") and "exp_avg" in state.floats:
+            # Adam's step is exp_avg / √exp_avg_sq, and Adamax's step is exp_avg / exp_inf.
+            factor = (limit / values.float()).clamp_(max=1)
+            with editing(state.floats["exp_avg"]) as momentum:
+                momentum.mul_(factor if key == "exp_inf" else factor.sqrt())
+        values.clamp_(max=limit)

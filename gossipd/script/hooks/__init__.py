@@ -1,0 +1,1 @@
+"""Hooks into a script's optimizers and compiled graphs."""

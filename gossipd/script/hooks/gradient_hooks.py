@@ -1,0 +1,100 @@
+"""Calls a function within each step of a script's optimizer, at the moment when the gradients are
+ready. gossipd uses this to measure, correct or average a script's gradients.
+
+Optimizers may wrap each other. The hooks are registered on the innermost optimizers, so they run
+after accumulation, unscaling and clipping. If `step` gets a closure, the closure computes the
+gradients, so the function is called when the closure returns. If there are several `GradientHooks`,
+the oldest sees the gradients first.
+"""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from gossipd.script.hooks.compiler import is_capturing, passed_over, uncompiled
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.step_hooks import hook_steps, listen_to_steps, runs_hooks, weakly
+
+Arguments = tuple[tuple[Any, ...], dict[str, Any]]
+
+
+class GradientHooks:
+    """Hooks into the `step` of each of a script's optimizers, including optimizers that the script
+    creates later. An optimizer whose `step` does not run PyTorch's step hooks is left out.
+    """
+
+    def __init__(
+        self,
+        optimizers: Optimizers,
+        on_gradients: Callable[[Any], None],
+        on_stepped: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`on_gradients` is called with the optimizer when its gradients are ready. `on_stepped` is
+        called after the optimizer's step.
+
+        Both must be bound methods. They are held by weak references, so the hooks do not keep the
+        methods' object alive. That object must store this `GradientHooks`, or it is
+        garbage-collected.
+        """
+        self._optimizers = optimizers
+        self._on_gradients = weakly(on_gradients)
+        self._on_stepped = weakly(on_stepped)
+        # The optimizers that `before_step` has already handled.
+        self._hooked: weakref.WeakSet[Any] = weakref.WeakSet()
+        self._stepping: set[int] = set()  # the ids of the optimizers whose `step` is running
+        listen_to_steps(self)
+
+    def before_step(self, optimizer: Any) -> None:
+        """Register the hooks on one of the script's optimizers, if this is its first step.
+
+        `listen_to_steps` has this method called before each step of any optimizer in the process.
+        It runs before that optimizer's own hooks, so the new hooks already see this step.
+        """
+        if optimizer in self._hooked or not any(
+            optimizer is known for known in self._optimizers.all
+        ):
+            return
+        self._hooked.add(optimizer)
+        if runs_hooks(optimizer):
+            hook_steps(optimizer, self._open_step, self._close_step)
+
+    def _open_step(
+        self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
+    ) -> Arguments | None:
+        """The pre-hook of `step`. It calls `on_gradients` now, or, if `step` has a closure, wraps
+        the closure. As PyTorch defines for pre-hooks, it returns new arguments for `step`, or None
+        to leave them unchanged.
+        """
+        # Hooks run twice if `step` calls the `step` of a base class.
+        if id(optimizer) in self._stepping:
+            return None
+        if is_capturing():  # a CUDA graph only records the step
+            return None
+        self._stepping.add(id(optimizer))
+        # The closure is passed by keyword, or as the first argument after the optimizer itself.
+        if callable(closure := options.get("closure")):
+            return arguments, options | {"closure": self._wrap_closure(optimizer, closure)}
+        if len(arguments) > 1 and callable(arguments[1]):
+            return (optimizer, self._wrap_closure(optimizer, arguments[1]), *arguments[2:]), options
+        self._on_gradients(optimizer)
+        return None
+
+    def _close_step(self, optimizer: Any, *_: Any) -> None:
+        """The post-hook of `step`."""
+        self._stepping.discard(id(optimizer))
+        self._on_stepped()
+
+    def _wrap_closure(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a closure that runs `closure` and then calls `on_gradients`."""
+        # The step may run under `torch.compile`, which must not trace gossipd's callback.
+        on_gradients = uncompiled(self._on_gradients)
+
+        def followed_closure(*arguments: Any, **options: Any) -> Any:
+            loss = closure(*arguments, **options)
+            on_gradients(optimizer)
+            return loss
+
+        # `torch.compile` skips the wrapper's own frame, but may still compile the script's closure.
+        return passed_over(followed_closure)

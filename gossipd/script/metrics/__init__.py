@@ -1,0 +1,1 @@
+"""Collects a script's losses and evaluations."""

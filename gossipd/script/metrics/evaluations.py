@@ -1,0 +1,308 @@
+"""Calls a training script's function `evaluate`, and encodes the result for the *learner*, the
+daemon's process that mixes the models and publishes the metrics. The result has metrics, or the
+model's outputs and the targets from which the learner computes metrics:
+
+    {"accuracy": 0.9, "dice": 0.8}
+    {"outputs": logits, "targets": y, "groups": patients, "dice": 0.8}
+
+The script's process may have no PyTorch, so it only packs the arrays. The learner unpacks them.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import hashlib
+import inspect
+import itertools
+import random
+import weakref
+from array import array
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.hooks.step_hooks import weak_method
+from gossipd.script.metrics.record_count import CountedMetrics, RecordCounter
+from gossipd.script.model.weights import modules_of
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import Refused
+from gossipd.script.subclasses import plain
+from gossipd.script.terminal import say
+
+if TYPE_CHECKING:
+    from torch import Tensor
+
+    from gossipd.tasks import Task
+    from gossipd.tasks.scoring import Predictions
+
+Metrics = Mapping[str, Any]
+ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
+# With more outputs than this (11 MB as JSON), only a fixed sample of the records is sent.
+MAX_OUTPUTS = 1 << 21
+MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
+
+
+class Evaluations:
+    """Calls a script's `evaluate`."""
+
+    def __init__(
+        self,
+        evaluate: Callable[[], Metrics] | None,
+        models: Sequence[Any] = (),
+        ranks: Ranks | None = None,
+    ) -> None:
+        """`models` are the torch modules that `evaluate` uses."""
+        self._evaluate = evaluate  # None also after a result that could not be read
+        self._ranks = ranks or Ranks()
+        # Estimates the number of records behind an accuracy, from the models' forward passes.
+        self._record_counter = RecordCounter(models)
+
+    def answer(self) -> dict[str, Any]:
+        """Evaluate the current weights, and return the fields of the message `figures`.
+
+        The fields are:
+        - `figures`: the metrics, by name;
+        - `predictions`: the packed outputs and targets, if the script returns any;
+        - `counted`: without predictions, a lower bound on the number of records behind the
+          accuracy, if a bound is known.
+
+        If the result cannot be read, `evaluate` is not called again.
+        """
+        return self._read(self._call())
+
+    def answer_together(self) -> dict[str, Any]:
+        """Like `answer`, but all processes of torch.distributed call this. Only the first process's
+        result counts.
+        """
+        result = self._call()
+        answer = self._read(result if self._ranks.is_first else {})
+        # If the first process has given up on `evaluate`, all must. Otherwise the others would wait
+        # for it in a collective operation.
+        if self._ranks.share(self._evaluate is None):
+            self._evaluate = None
+        return answer
+
+    def _call(self) -> Any:
+        with self._record_counter.watching():
+            return self._evaluate() if self._evaluate is not None else {}
+
+    def _read(self, result: Any) -> dict[str, Any]:
+        """Convert what `evaluate` has returned to the fields that `answer` describes. If that
+        fails, print why, and never call `evaluate` again.
+        """
+        try:
+            arrays = {
+                name: value
+                for name, value in result.items()
+                if name in ARRAY_KEYS and _is_array(value)
+            }
+            metrics = {
+                str(name): float(value) for name, value in result.items() if name not in arrays
+            }
+        except (AttributeError, TypeError, ValueError, RuntimeError):
+            self._evaluate = None
+            say(
+                'evaluate has to return figures such as {"accuracy": 0.9, "loss": 0.3}, or'
+                f' {{"outputs": logits, "targets": y}}, not {result!r:.80}; without them, the'
+                " network's metrics have no evaluation"
+            )
+            return {"figures": {}}
+        answer: dict[str, Any] = {"figures": metrics}
+        # An accuracy without predictions: add the number of records behind it, as far as known.
+        if not arrays and "accuracy" in metrics:
+            if isinstance(result, CountedMetrics):
+                records = result.records
+            else:
+                records = self._record_counter.min_records(metrics["accuracy"])
+            if records:
+                answer["counted"] = records
+            return answer
+        # Records are counted only for a bare accuracy. This script returns something else, so its
+        # forward passes need not be watched any longer.
+        if arrays or metrics:
+            self._record_counter.stop()
+        try:
+            if arrays:
+                answer["predictions"] = pack_predictions(arrays)
+        except (TypeError, ValueError) as error:
+            self._evaluate = None
+            say(f"evaluate: {error}; the network's metrics have no further evaluation")
+        return answer
+
+
+class LateEvaluations:
+    """Calls a script's `evaluate` after the training has ended. It holds weak references, so that
+    the script can free its model.
+    """
+
+    def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
+        self._models = [weakref.ref(model) for model in models]
+        # `_reference()` returns `evaluate`, or None once that is freed. The reference is weak if
+        # the function could keep the model alive: as a method, by a closure, or by a default
+        # argument.
+        self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
+        if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
+            return  # it refers only to global names
+        make_weak: Any = weak_method if inspect.ismethod(evaluate) else weakref.ref
+        with contextlib.suppress(TypeError):  # an object with __slots__ allows no weak reference
+            self._reference = make_weak(evaluate)
+
+    def answer(self) -> dict[str, Any]:
+        """See `Evaluations.answer`. Raises Refused if the script has dropped the function."""
+        if (evaluate := self._reference()) is None:
+            raise Refused(
+                "this peer has finished, and has let go of `evaluate` to free the model. Keep that"
+                " function in a variable, or call it yourself"
+            )
+        models = [model for reference in self._models if (model := reference()) is not None]
+        return Evaluations(in_evaluation_mode(models, evaluate), models).answer()
+
+
+def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[[], Metrics]:
+    """Wrap `evaluate` so that it runs without gradients, with all modules in evaluation mode."""
+    if not (models := modules_of(model)):
+        return evaluate
+
+    def evaluate_modules() -> Metrics:
+        import torch
+
+        with _modes_kept(models), torch.no_grad():
+            for module in models:
+                module.eval()
+            metrics = evaluate()
+        for module in _with_children(models):
+            # FSDP2 would go on with the weights that it has gathered.
+            if hasattr(module, "reshard"):
+                module.reshard()
+        return metrics
+
+    return evaluate_modules
+
+
+@contextlib.contextmanager
+def _modes_kept(models: list[Any]) -> Iterator[None]:
+    """After the block, restore the training or evaluation mode of each single module."""
+    modes = [(module, module.training) for module in _with_children(models)]
+    try:
+        yield
+    finally:
+        for module, training in modes:
+            module.training = training
+
+
+def _with_children(models: list[Any]) -> list[Any]:
+    return [module for model in models for module in model.modules()]
+
+
+def _is_array(value: Any) -> bool:
+    """Whether a value is an array. A script may also use a name in ARRAY_KEYS for a scalar."""
+    return isinstance(value, (list, tuple)) or getattr(value, "ndim", 0) > 0
+
+
+def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
+    """Encode arrays or lists with a row for each record as JSON. Raises ValueError, TypeError."""
+    output_keys = [name for name in ("outputs", "probabilities") if name in arrays]
+    if len(output_keys) != 1 or "targets" not in arrays:
+        raise ValueError('give "targets", and either "outputs" or "probabilities"')
+    rows = {name: _rows(name, values) for name, values in arrays.items()}
+    lengths = {name: len(values) for name, values in rows.items()}
+    if len(set(lengths.values())) != 1 or not (record_count := lengths["targets"]):
+        raise ValueError(f"each array needs a row for each record, not {lengths}")
+    # If there are too many outputs, send a sample. The fixed seed picks the same records each time.
+    first_row = rows[output_keys[0]][0]
+    max_records = max(
+        1, MAX_OUTPUTS // max(1, len(first_row) if isinstance(first_row, list) else 1)
+    )
+    if record_count > max_records:
+        sampled_indices = sorted(random.Random(0).sample(range(record_count), max_records))
+        rows = {name: [values[index] for index in sampled_indices] for name, values in rows.items()}
+    # Each array becomes base64: of float32 values, or of one int64 for each record's group.
+    encoded: dict[str, Any] = {"records": min(record_count, max_records)}
+    for name in (*output_keys, "targets"):
+        encoded[name] = base64.b64encode(_floats(name, rows[name])).decode()
+    if "groups" in rows:
+        encoded["groups"] = base64.b64encode(b"".join(map(_group_id, rows["groups"]))).decode()
+    return encoded
+
+
+def _rows(name: str, values: Any) -> list[Any]:
+    """Convert a tensor, an array or a list to a plain list with one entry for each record."""
+    if getattr(values, "ndim", 1) > 2:
+        raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
+    if hasattr(values, "to_local"):
+        raise ValueError(f"{name} is a DTensor: return its full_tensor()")
+    if hasattr(values, "__torch_dispatch__"):
+        values = plain(values)
+    if hasattr(values, "tolist"):
+        return list(values.tolist())
+    return [row.tolist() if hasattr(row, "tolist") else row for row in values]
+
+
+def _floats(name: str, rows: list[Any]) -> array[float]:
+    """Flatten rows of equal length to float32 values. Raises ValueError."""
+    try:
+        if not isinstance(rows[0], (list, tuple)):
+            return array("f", rows)
+        if len(set(map(len, rows))) == 1:
+            return array("f", itertools.chain.from_iterable(rows))
+    except (TypeError, OverflowError):
+        pass
+    raise ValueError(f"{name} must be numbers, [records] or [records, k]; join batches first")
+
+
+def _group_id(group: Any) -> bytes:
+    """Hash the name of a group of records, such as a patient, to the bytes of a non-negative int64.
+    The hash is the same in every evaluation.
+    """
+    return hashlib.blake2b(str(group).encode(errors="replace"), digest_size=7).digest() + b"\0"
+
+
+def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
+    """Decode the result of `pack_predictions` for the job's task, with the outputs as logits. With
+    two classes, a single output is the logit of class 1. Raises ValueError, whose message says what
+    the script's owner has to change.
+    """
+    import torch
+
+    from gossipd.tasks.scoring import Predictions
+
+    def read(name: str, dtype: torch.dtype = torch.float32) -> Tensor:
+        data = bytearray(base64.b64decode(encoded[name]))
+        return torch.frombuffer(data, dtype=dtype).reshape(encoded["records"], -1)
+
+    try:
+        are_logits = "outputs" in encoded
+        outputs = read("outputs" if are_logits else "probabilities")
+        y = read("targets")
+        groups = read("groups", torch.int64).reshape(len(y)) if "groups" in encoded else None
+    except (KeyError, TypeError, ValueError, RuntimeError):
+        raise ValueError("its outputs and targets cannot be read") from None
+    # Convert probabilities to logits: by the logarithm if they come from a softmax over classes,
+    # and by the logit function if each comes from its own sigmoid.
+    if not are_logits:
+        if not task.gives_probabilities or not ((outputs >= 0) & (outputs <= 1)).all():
+            raise ValueError(
+                '"probabilities" are for classes and labels, from 0 to 1: give "outputs"'
+            )
+        is_softmax = task.has_classes and outputs.shape[1] > 1
+        outputs = (
+            outputs.clamp_min(MIN_PROBABILITY).log()
+            if is_softmax
+            else outputs.logit(MIN_PROBABILITY)
+        )
+    # A single logit z stands for two classes: softmax([0, z]) gives class 1 sigmoid(z).
+    if task.has_classes and outputs.shape[1] == 1:
+        outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
+    try:
+        y = task.targets(y.squeeze(1))
+        # The number of outputs that these targets need.
+        needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
+        # More outputs than needed are allowed only for classes, because these records may lack the
+        # highest classes.
+        if outputs.shape[1] < needed or (outputs.shape[1] > needed and not task.has_classes):
+            raise ValueError(f"the targets need {needed} outputs, not {outputs.shape[1]}")
+    except ValueError as error:
+        raise ValueError(
+            f'its targets do not fit the job\'s data.target = "{task.name}": {error}'
+        ) from None
+    return Predictions(outputs, y, groups)

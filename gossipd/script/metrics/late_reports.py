@@ -1,0 +1,47 @@
+"""Sends the daemon the metrics that a training script reports after its run (one training of a job)
+has ended, such as a final test accuracy.
+
+During the run, metrics go to the daemon's learner process. That connection is closed by now, so
+these metrics go through the daemon's control API.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from gossipd.client import ControlError, Target, call
+from gossipd.script.metrics.losses import ReportedMetrics
+from gossipd.script.terminal import say
+
+MAX_NAME_LENGTH = 60  # the same limit as for the metrics during the run
+
+
+class LateReports:
+    """Sends the first value of each metric. So a later evaluation, of other weights or on test
+    records, does not replace that of the final model."""
+
+    def __init__(self, target: Target, run: Callable[[], str]) -> None:
+        """`run` returns the id of the script's run."""
+        self._target = target
+        self._run = run
+        self._sent: set[str] = set()
+
+    def send(self, figures: Mapping[str, Any]) -> None:
+        """Send the finite metrics in `figures` that were not sent before. Raises TypeError or
+        ValueError for a value that is not a single number.
+        """
+        unsent = ReportedMetrics()
+        unsent.add({name: value for name, value in figures.items() if name not in self._sent})
+        values = unsent.take()
+        self._sent.update(values)
+        metrics = {
+            name[:MAX_NAME_LENGTH]: value for name, value in values.items() if math.isfinite(value)
+        }
+        if not metrics:
+            return
+        try:
+            call(self._target, "script.report", {"run": self._run(), "metrics": metrics})
+        except ControlError as error:
+            say(f"the run's record lacks the final values of {', '.join(metrics)}: {error}")

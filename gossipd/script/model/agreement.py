@@ -1,0 +1,170 @@
+"""Collects the properties of a training script that must be equal at all peers, although they are
+not exchanged. `gossipd.attach` sends them to the daemon, which compares them with those of other
+peers.
+
+A *property* is a name with a list of strings. A long list is replaced by its digest. The properties
+describe the script's frozen weights, and the values that the script passes as `attach(…, agree=…)`.
+
+Frozen weights are described twice. `frozen_hashes_of` hashes all their values. `properties_of`
+hashes only a sample of the values, because earlier releases compare that sample.
+
+A weight is *frozen* if it does not require gradients, as in a pretrained backbone. `ranks`
+describes the processes of a script that uses torch.distributed.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Container, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.model import frozen
+from gossipd.script.model.meaning import meaning_of
+from gossipd.script.model.names import compared_name, unwrapped_name
+from gossipd.script.model.weights import modules_of
+from gossipd.script.subclasses import comparable
+
+if TYPE_CHECKING:
+    import torch
+
+    from gossipd.script.processes.ranks import Ranks
+
+# Earlier releases compare about this many values of each frozen tensor.
+COMPARED_VALUES = 4096
+MAX_STRINGS = 2000
+MAX_STRING_LENGTH = 80
+
+
+def properties_of(
+    model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Container[int] = ()
+) -> dict[str, list[str]]:
+    """Return the values in `agree` as properties, and add the property with the sample of the
+    frozen weights.
+
+    `excluded` has the `id()` of each frozen weight that may differ between peers. Raises TypeError
+    if a value in `agree` cannot be compared.
+    """
+    properties = {name: _to_strings(name, value) for name, value in (agree or {}).items()}
+    samples = [
+        f"{name} {_sample_hash(weight)}"
+        for name, weight in _frozen_weights(model, ranks, excluded)
+        if weight.is_floating_point()
+    ]
+    if samples:
+        properties[frozen.SAMPLES_PROPERTY] = _shortened(samples)
+    return properties
+
+
+def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> list[str]:
+    """Hash each frozen weight that the model uses, except those with the ids in `excluded`."""
+    unused = _replaced_by_peft(model).union(excluded)
+    return [
+        frozen.hash_tensor(name, weight)
+        for name, weight in _frozen_weights(model, ranks, excluded=unused)
+    ]
+
+
+def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
+    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties (see
+    `gossipd.script.model.meaning`).
+    """
+    return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
+
+
+def _replaced_by_peft(model: Any) -> set[int]:
+    """Return the ids of weights that PEFT no longer uses. It trains a copy of a head
+    (`modules_to_save`) and keeps the original, whose weights are often random. A weight that is
+    tied to another layer is still in use."""
+    modules = [module for root in modules_of(model) for module in root.modules()]
+    # By id: all layers inside the original heads that PEFT has replaced by a copy.
+    originals = {
+        id(layer): layer
+        for module in modules
+        if len(getattr(module, "_modules", {}).get("modules_to_save", ()))
+        and hasattr(module, "original_module")
+        for layer in module.original_module.modules()
+    }
+    # The weights of all other layers.
+    used = {
+        id(weight)
+        for module in modules
+        if id(module) not in originals
+        for weight in module.parameters(recurse=False)
+    }
+    # A weight is unused if only the original heads have it.
+    return {
+        id(weight) for layer in originals.values() for weight in layer.parameters(recurse=False)
+    } - used
+
+
+def _frozen_weights(
+    model: Any, ranks: Ranks, excluded: Container[int] = ()
+) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the name and the values of each frozen weight, except those with ids in `excluded`.
+
+    Both are in a form that peers can compare. A name has no parts that wrappers such as
+    DistributedDataParallel add, and a weight that is sharded over processes is gathered.
+    """
+    for module in modules_of(model):
+        for name, weight in module.named_parameters():
+            if not weight.requires_grad and id(weight) not in excluded:
+                values = comparable(ranks.gathered(weight))
+                yield compared_name(unwrapped_name(module, name)), values
+
+
+def _sample_hash(weight: torch.Tensor) -> str:
+    """Hash a sample of the values as bfloat16, so that peers may load them in either precision."""
+    import torch
+
+    # Of a sparse tensor, only the stored values are sampled.
+    if weight.layout != torch.strided:
+        weight = weight.to_sparse(layout=torch.sparse_coo).coalesce().values()
+    if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
+        weight = weight.view(torch.uint8)
+    flat = weight.flatten()
+    # The sample is evenly spaced over the tensor.
+    stride = max(1, len(flat) // COMPARED_VALUES)
+    # Copy into a new tensor, because the view as bytes needs contiguous memory. If the values are
+    # bfloat16 already, `to` would make no copy, and would return the strided slice.
+    sample = torch.empty(len(flat[::stride]), dtype=torch.bfloat16, device="cpu").copy_(
+        flat[::stride]
+    )
+    return hashlib.sha256(bytes(sample.view(torch.uint8).tolist())).hexdigest()[:8]
+
+
+def _to_strings(name: str, value: Any) -> list[str]:
+    """Convert the value of `agree[name]` to a property's list of strings. Raises TypeError.
+
+    A single value gives one string, and a collection gives one for each item. Dictionaries and sets
+    are sorted, so that their order does not matter.
+    """
+    if isinstance(value, str | int | float) or value is None:
+        return [str(value)]
+    try:
+        if isinstance(value, Mapping):
+            parts: Iterable[str] = (
+                f"{key}: {_to_string(value[key])}" for key in sorted(value, key=str)
+            )
+        elif isinstance(value, set | frozenset):
+            parts = sorted(map(_to_string, value))
+        else:
+            parts = map(_to_string, value)
+        return _shortened(list(parts)) or ["nothing"]
+    except TypeError:
+        raise TypeError(
+            f"agree[{name!r}] must be a text, a number, or a list or dictionary of them, not"
+            f" {type(value).__name__}; of a tokenizer, compare its get_vocab()"
+        ) from None
+
+
+def _to_string(value: Any) -> str:
+    return value if isinstance(value, str) else json.dumps(value, sort_keys=True)
+
+
+def _shortened(strings: list[str]) -> list[str]:
+    """Return the strings, or their number and digest if they are too long to send."""
+    if len(strings) <= MAX_STRINGS and all(len(string) <= MAX_STRING_LENGTH for string in strings):
+        return strings
+    digest = hashlib.sha256(json.dumps(strings).encode()).hexdigest()[:16]
+    return [f"{len(strings)} words with the digest {digest}"]

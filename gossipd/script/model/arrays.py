@@ -1,0 +1,106 @@
+"""Copies a script's weights to and from a flat float32 vector, if the weights are not torch tensors
+but a dictionary of arrays of numpy, JAX, MLX or another framework. The daemon averages that vector
+with the vectors of other peers.
+
+Arrays of some frameworks cannot be changed in place. Therefore the script and gossipd share the
+dictionary: `Peer.step` reads the current arrays from the dictionary, and puts new arrays into it.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, MutableMapping
+from typing import Any
+
+import numpy as np
+
+from gossipd.script.model.tensors import Ranges, Shapes, StateExtras, overlaps
+from gossipd.script.protocol import Refused
+
+Vector = np.ndarray[Any, np.dtype[np.float32]]
+
+
+class Arrays:
+    """A dictionary of arrays. It implements `gossipd.script.model.tensors.Weights`, which documents
+    the methods.
+    """
+
+    def __init__(self, arrays: MutableMapping[str, Any]) -> None:
+        for name, value in arrays.items():
+            dtype = getattr(value, "dtype", None)
+            if dtype is None:
+                raise Refused(
+                    f"{name} is a {type(value).__name__}, not an array; attach takes a dictionary"
+                    " of arrays without further levels"
+                )
+            # numpy does not know bfloat16, and reports its kind as "V".
+            if np.asarray(value).dtype.kind not in "fV":
+                raise Refused(f"{name} is {dtype}; only floating-point arrays can be averaged")
+        self._arrays = arrays
+        self._names = list(arrays)
+        self.parameters = [(name, np.shape(arrays[name])) for name in self._names]
+        self.buffers: Shapes = []
+        self.state_extras: StateExtras = {}
+        if not sum(np.size(arrays[name]) for name in self._names):
+            raise Refused("the dictionary has no arrays: there is nothing to train")
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        is_changed = False
+        for name, part in self._parts(out):
+            before = part if is_changed else part.copy()
+            part[...] = np.asarray(self._arrays[name])
+            is_changed = is_changed or not np.array_equal(part, before)
+        return is_changed
+
+    def replace(
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        for name, part in self._parts(source, ranges):
+            self._put(name, part)
+
+    def add(
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        pairs = zip(self._parts(source, ranges), self._parts(sent, ranges), strict=True)
+        for (name, new), (_, old) in pairs:
+            self._put(name, np.asarray(self._arrays[name], np.float32) + (new - old))
+
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        names = self._names if parameters else []
+        return all(bool(np.isfinite(np.asarray(self._arrays[name])).all()) for name in names)
+
+    def distance(self, source: memoryview | None) -> float:
+        with np.errstate(over="ignore", invalid="ignore"):
+            distances = [
+                float(np.linalg.norm(np.asarray(self._arrays[name], np.float32) - part))
+                for name, part in self._parts(source)
+            ]
+        return math.hypot(*distances)
+
+    def sample(self) -> list[float]:
+        largest = max(self._names, key=lambda name: int(np.size(self._arrays[name])))
+        return [float(value) for value in np.ravel(np.asarray(self._arrays[largest]))[:64]]
+
+    def _parts(
+        self, vector: memoryview | None, ranges: Ranges | None = None
+    ) -> Iterator[tuple[str, Vector]]:
+        """Yield each array's name with its part of the vector, if that overlaps `ranges`."""
+        flat = np.frombuffer(vector or b"", np.float32)
+        offset = 0
+        for name, shape in self.parameters:
+            size = int(np.prod(shape, dtype=np.int64))
+            if overlaps(offset, offset + size, ranges):
+                yield name, flat[offset : offset + size].reshape(shape)
+            offset += size
+
+    def _put(self, name: str, value: Vector) -> None:
+        """Replace an array by one of the same framework and type."""
+        old = self._arrays[name]
+        if isinstance(old, np.ndarray):
+            old[...] = value
+            return
+        # The array API standard (https://data-apis.org/array-api) has __array_namespace__; arrays
+        # without it are made by their own type.
+        namespace = getattr(old, "__array_namespace__", None)
+        make_array = namespace().asarray if namespace is not None else type(old)
+        self._arrays[name] = make_array(np.array(value), dtype=old.dtype)

@@ -1,0 +1,545 @@
+"""Copies the weights of a training script to one flat vector in shared memory, and back. The
+daemon's learner process mixes that vector with those of other peers.
+
+A script may have several processes (`gossipd.script.processes.ranks`), each with a *shard* of a
+tensor, as with FSDP. Only the first process has the vector. A *whole* tensor was gathered from all
+shards. A tensor's *part* is its slice of the vector, whereas its *own* or *local* part is this
+process's shard. A sharded tensor is a DTensor, which is recognized by its method `to_local`.
+
+Rules kept here:
+- the vector is float32. It has the parameters first, and then the buffers;
+- a tensor has the name that it has in the state_dict of the model without wrappers such as
+  DistributedDataParallel (`gossipd.script.model.names`);
+- tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
+  and assignments put new tensors into a model;
+- tensors are copied in flat groups (`gossipd.script.model.buckets`) of at most a quarter of the
+  model, so that the device needs no memory for a second model;
+- if the script has taken further steps before the mixed model arrives, only the change that the
+  mixing made is added to the weights. A buffer's value takes the mixed value instead if the
+  addition would make a variance negative.
+"""
+
+from __future__ import annotations
+
+import math
+import warnings
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Protocol, cast
+
+from gossipd.script.model.buckets import MAX_VALUES, Bucket, batches, norms, on_host, pieces
+from gossipd.script.model.names import by_unwrapped_name, unwrapped_name
+from gossipd.script.processes.ranks import Ranks, sharded_like
+from gossipd.script.protocol import Refused
+from gossipd.script.subclasses import assign, is_quantized, is_wrapper, plain
+
+if TYPE_CHECKING:
+    import torch
+
+    Part = tuple[torch.Tensor, torch.Tensor | None]  # a tensor, and its part of a vector
+
+Shapes = list[tuple[str, tuple[int, ...]]]
+StateExtras = dict[str, dict[str, Any]]
+"""What a state_dict has besides the exchanged tensors. It has two keys:
+- `tied`: maps each further name of a tied tensor to the tensor's first name;
+- `constants`: the dtype and the values of each other buffer, such as BatchNorm's counters.
+"""
+Ranges = Sequence[tuple[int, int]]
+"""Parts of the vector as pairs (start, stop), where stop is excluded."""
+Say = Callable[[str], None]
+# Constant buffers go to the daemon as JSON, only for exports. Those with more values are left out.
+MAX_CONSTANT_VALUES = 4096
+ORDINARY_DTYPES = (
+    *("float64", "float32", "float16", "bfloat16", "bool"),
+    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
+)
+# The last bits of a float32 that may depend on the order in which a peer has averaged.
+NOISY_BITS = 6
+
+
+class Weights(Protocol):
+    """The weights that a script trains, and their conversion to and from a flat vector.
+
+    A vector is a writable buffer of float32 values. A process without shared memory
+    (`gossipd.script.processes.ranks`) passes None in its place. The argument `buffers` says whether
+    the vector includes the model's buffers.
+    """
+
+    parameters: Shapes
+    buffers: Shapes
+    state_extras: StateExtras
+    """What an exported model needs besides the exchanged tensors."""
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        """Copy the weights to `out`. Returns whether that changed it."""
+
+    def replace(
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        """Copy `source` to the weights: to all, or to the tensors with values in `ranges`."""
+
+    def add(
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        """Add the mixing's change, `source` − `sent`, to the tensors with values in `ranges`.
+        `source` is the mixed model, and `sent` is the model before the mixing. This may overwrite
+        `sent`.
+        """
+
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        """Whether this process's parts of these tensors have no NaN or infinity."""
+
+    def distance(self, source: memoryview | None) -> float:
+        """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
+
+    def sample(self) -> list[float]:
+        """A few values, to see whether the weights have changed."""
+
+
+class Tensors:
+    """Implements `Weights` for the trainable tensors of a torch module, or of a dictionary.
+
+    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_parts`
+    broadcasts a part of the vector. Both are collective operations. So a process without the
+    vector goes through the same tensors in the same order, with None for each part.
+    """
+
+    def __init__(
+        self,
+        model: torch.nn.Module | Mapping[str, torch.Tensor],
+        ranks: Ranks,
+        say: Say = warnings.warn,
+        shared: Container[int] = (),
+    ) -> None:
+        """`say` prints a warning about a tensor that is not exchanged. `shared` has the ids of
+        frozen parameters that are exchanged too; they are treated as buffers. Raises Refused if the
+        tensors cannot be averaged.
+        """
+        self._ranks = ranks
+        self._say = say
+        self._model = model
+        self._reported: set[str] = set()  # the names of the tensors with a printed warning
+        self._paths: dict[str, list[str]] = {}  # by name, the attributes that lead to a tensor
+        if isinstance(model, Mapping):
+            self._parameters = dict(model)
+            self._buffers = {}
+            self.state_extras = {}
+            ranks.check(self._parameters.values())
+        else:
+            _refuse_without_values(model)
+            self._parameters = by_unwrapped_name(model, _trained_parameters(model))
+            ranks.check(self._parameters.values())
+            self._buffers = by_unwrapped_name(
+                model, [*_averaged_buffers(model), *_shared_frozen_parameters(model, shared)]
+            )
+            self.state_extras = _state_extras(model, {**self._parameters, **self._buffers})
+            self._find_paths(model)
+            # The names of all buffers so far, to notice buffers that the script adds later.
+            self._seen_buffers = {name for name, _ in model.named_buffers()}
+        not_float = [
+            name for name, tensor in self._parameters.items() if not tensor.dtype.is_floating_point
+        ]
+        if not_float:
+            dtype = self._parameters[not_float[0]].dtype
+            raise Refused(f"{not_float[0]} is {dtype}; only floating-point tensors can be averaged")
+        if not any(tensor.numel() for tensor in self._parameters.values()):
+            raise Refused(
+                "the model has no trainable tensors: every parameter has requires_grad = False;"
+                " attach after the layers that you train were added"
+            )
+        self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
+        self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
+        # The most values that are copied as one flat tensor.
+        self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
+
+    def write(self, out: memoryview | None, *, buffers: bool) -> bool:
+        """Copy the weights to `out`. Returns whether that changed it."""
+        if buffers:
+            self._look_for_more_buffers()
+        is_changed = False
+        for values, part in self._on_host(out, buffers):
+            is_changed = is_changed or _differs(values, part)
+            part.copy_(values)
+        return is_changed
+
+    def replace(
+        self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
+    ) -> None:
+        """Copy `source` to the weights: to all, or to the tensors with values in `ranges`."""
+        self._assign(self._parts(source, buffers, ranges), rounds_alike=True)
+
+    def add(
+        self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
+    ) -> None:
+        """Add `source` − `sent` to the tensors with values in `ranges`. This overwrites `sent`."""
+        import torch
+
+        new_parts = list(self._parts(source, buffers, ranges))
+        changes = list(self._parts(sent, buffers, ranges))
+        parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
+        # Overwrite `sent` with the mixing's change, mixed − sent. `changes` has views of `sent`, so
+        # only from here on does it hold what its name says.
+        for (_, new), (_, old) in zip(new_parts, changes, strict=True):
+            if new is not None and old is not None:
+                torch.sub(new, old, out=old)
+        # Add the change to the parameters, one bucket at a time.
+        for targets, parts in self._own_batches(changes[:parameter_count]):
+            bucket = Bucket(targets)
+            values = bucket.gather(targets, bucket.dtype)
+            bucket.scatter(values.add_(bucket.gather(parts, torch.float32)), targets)
+        self._add_to_buffers(new_parts[parameter_count:], changes[parameter_count:])
+
+    def _add_to_buffers(self, mixed: Sequence[Part], changes: Sequence[Part]) -> None:
+        """Add the mixing's change to the buffers, so that they keep what they have gathered since
+        they were sent, such as BatchNorm's statistics.
+
+        A buffer whose mixed values are all non-negative may be a variance. Where the addition would
+        not leave such a buffer's value positive, the mixed value is used instead.
+        """
+        # Every process helps to gather each buffer. Only the process with the vector goes on to
+        # compute the new values, and `_assign` then broadcasts them.
+        wholes = (
+            (self._ranks.whole(tensor), new, change)
+            for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
+        )
+        needed = (
+            (whole, (new, change))
+            for whole, new, change in wholes
+            if new is not None and change is not None
+        )
+        for values, (new, change) in on_host(needed, self._bucket_values):
+            # Compute the buffer's new value in the memory of `change`.
+            change.add_(values)
+            if (new >= 0).all():
+                change.copy_(change.where(change > 0, new))
+        self._assign(changes, rounds_alike=False)
+
+    def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
+        """Check that this process's shards of these tensors have no NaN or infinity."""
+        tensors = self._current_parameters() if parameters else []
+        if buffers:
+            tensors += self._current_buffers()
+        parts = [local_part(tensor) for tensor in tensors]
+        # The norm needs no memory, but it can overflow without an infinite value.
+        return all(
+            math.isfinite(norm) or _is_finite(part)
+            for part, norm in zip(parts, norms(parts, 2), strict=True)
+        )
+
+    def distance(self, source: memoryview | None) -> float:
+        """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
+        return math.hypot(
+            *(distance(values, part) for values, part in self._on_host(source, False))
+        )
+
+    def sample(self) -> list[float]:
+        """Return the first 64 values of this process's shard of the largest parameter."""
+        local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
+        values: list[float] = plain(local).flatten()[:64].float().tolist()
+        return values
+
+    def tensors(self) -> list[torch.Tensor]:
+        """The parameters and buffers that the model still has."""
+        known = {**self._parameters, **self._buffers}
+        return [
+            current for name in known if (current := self._current(name, known[name])) is not None
+        ]
+
+    def _on_host(
+        self, vector: memoryview | None, buffers: bool
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+        """Yield each whole tensor on the CPU, and its part of the vector. A process without the
+        vector yields nothing, but helps to gather."""
+        wholes = (
+            (self._ranks.whole(tensor), part) for tensor, part in self._parts(vector, buffers)
+        )
+        needed = ((whole, part) for whole, part in wholes if part is not None)
+        return on_host(needed, self._bucket_values)
+
+    def _own_batches(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
+    ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
+        """Take pairs of a tensor and its slice of the vector. Yield them in groups that fit into
+        one bucket, each as two lists: this process's shards of the tensors, and of the slices.
+        """
+        import torch
+
+        own = own_parts(pairs, self._ranks, torch.float32, self._bucket_values)
+        return batches(((local_part(tensor), part) for tensor, part in own), self._bucket_values)
+
+    def _assign(
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
+    ) -> None:
+        """Copy each slice of the vector into its tensor. With `rounds_alike`, all peers round to 16
+        bits in the same direction (see `_for_rounding`).
+        """
+        import torch
+
+        for targets, parts in self._own_batches(pairs):
+            # On the CPU, a group has a single tensor. Without rounding, it is copied directly.
+            if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
+                assign(targets[0], parts[0])
+                continue
+            bucket = Bucket(targets)
+            values = bucket.gather(parts, torch.float32)
+            bucket.scatter(_for_rounding(values, targets[0]) if rounds_alike else values, targets)
+            del values  # before the next bucket takes its memory
+
+    def _current_parameters(self) -> list[torch.Tensor]:
+        """The parameters as the model has them now. Raises Refused if one no longer fits."""
+        for name, shape in self.parameters:
+            current = self._current(name, self._parameters[name])
+            if current is None or current.shape != shape:
+                raise Refused(
+                    f"{_describe_change(name, shape, current)}, so it cannot be averaged any"
+                    " more. Change the model (resize_token_embeddings, a new head) before"
+                    " gossipd.attach"
+                )
+            self._parameters[name] = current
+        return list(self._parameters.values())
+
+    def _current_buffers(self) -> list[torch.Tensor]:
+        """Return the buffers that the model has now.
+
+        If the model has dropped a buffer or replaced it by a tensor of another shape, such as a
+        cache that grows, the old tensor takes its place, so that the vector keeps its layout.
+        Raises Refused if the old tensor itself has changed its shape.
+        """
+        for name, shape in self.buffers:
+            old = self._buffers[name]
+            current = self._current(name, old)
+            if current is not None and current.shape == shape:
+                self._buffers[name] = current
+            elif old.shape == shape:
+                self._say_once(
+                    name, f"{_describe_change(name, shape, current)}: it is no longer exchanged"
+                )
+            else:
+                raise Refused(
+                    f"{_describe_change(name, shape, old)}; call the model with one batch before"
+                    ' attach, or set model.buffers = "keep" in the job'
+                )
+        return list(self._buffers.values())
+
+    def _current(self, name: str, old: torch.Tensor) -> torch.Tensor | None:
+        """Return the tensor that the model now has under `name`. That may still be `old`, or None
+        if the tensor has left the model.
+        """
+        model = self._model
+        if isinstance(model, Mapping):
+            return model.get(name)
+        current = _tensor_at(model, self._paths[name])
+        if current is None:  # pruning and wrappers move a tensor to another place
+            self._find_paths(model)
+            current = _tensor_at(model, self._paths[name])
+        # After a forward pass, FSDP2 shows a gathered copy, which it drops later.
+        is_gathered = (
+            current is not None and hasattr(old, "to_local") and not hasattr(current, "to_local")
+        )
+        return old if is_gathered else current
+
+    def _find_paths(self, model: torch.nn.Module) -> None:
+        """Record where in the model each exchanged tensor is now. A tensor is recognized by its
+        identity, or else by its name.
+        """
+        known = {**self._parameters, **self._buffers}
+        names = {id(tensor): name for name, tensor in known.items()}
+        for path, tensor in [*model.named_parameters(), *model.named_buffers()]:
+            if (name := names.get(id(tensor)) or unwrapped_name(model, path)) in known:
+                self._paths[name] = path.split(".")
+
+    def _look_for_more_buffers(self) -> None:
+        """Warn that buffers which the script has added since it attached are not exchanged."""
+        model = self._model
+        if isinstance(model, Mapping):
+            return
+        if not (new := {name for name, _ in model.named_buffers()} - self._seen_buffers):
+            return
+        self._seen_buffers |= new
+        self._current_buffers()  # refreshes `_buffers`: a new name may belong to a moved buffer
+        exchanged = {id(buffer) for buffer in self._buffers.values()}
+        for name, buffer in _averaged_buffers(model):
+            if name in new and id(buffer) not in exchanged:
+                self._say_once(
+                    name, f"the buffer {name} was made after attach: it is not exchanged"
+                )
+
+    def _say_once(self, name: str, text: str) -> None:
+        if name not in self._reported and self._ranks.is_first:
+            self._reported.add(name)
+            self._say(text)
+
+    def _parts(
+        self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
+    ) -> Iterator[tuple[torch.Tensor, torch.Tensor | None]]:
+        """Each tensor (with values in `ranges`) and its part of the vector."""
+        import torch
+
+        flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
+        tensors = [*self._current_parameters(), *(self._current_buffers() if buffers else ())]
+        stop = 0
+        for tensor in tensors:
+            start = stop
+            stop = stop + tensor.numel()
+            if overlaps(start, stop, ranges):
+                yield tensor, None if flat is None else flat[start:stop].view(tensor.shape)
+
+
+def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
+    """Compute the Euclidean distance from `other`, float32, on the CPU without a large copy."""
+    differences = (values - others for values, others in _piece_pairs(tensor, other))
+    return math.sqrt(sum(float(difference.dot(difference)) for difference in differences))
+
+
+def _differs(tensor: torch.Tensor, other: torch.Tensor) -> bool:
+    return any(not values.float().equal(others) for values, others in _piece_pairs(tensor, other))
+
+
+def _piece_pairs(a: torch.Tensor, b: torch.Tensor) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    return zip(pieces(a.reshape(-1)), pieces(b.reshape(-1)), strict=True)
+
+
+def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
+    """Whether reading or writing all of a tensor takes a collective operation."""
+    return ranks.count > 1 or hasattr(tensor, "to_local")
+
+
+def own_parts(
+    pairs: Iterable[Part], ranks: Ranks, dtype: Any, max_values: float = MAX_VALUES
+) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
+    """Broadcast the first process's values of each tensor, in buckets unless it is sharded. Yield
+    each tensor with this process's shard of them, in any order and on any device. All processes
+    call this."""
+    for tensors, parts in batches(pairs, max_values, max_on_host=max_values):
+        if not any(is_distributed(tensor, ranks) for tensor in tensors):
+            yield from zip(tensors, cast("list[torch.Tensor]", parts), strict=True)
+            continue
+        bucket = Bucket(tensors)
+        flat = bucket.gather(parts, dtype)
+        ranks.broadcast(flat)
+        for tensor, whole in zip(tensors, bucket.views(flat), strict=True):
+            yield tensor, local_part(sharded_like(tensor, whole))
+
+
+def local_part(tensor: torch.Tensor) -> torch.Tensor:
+    """The values that this process has of a tensor, without a copy."""
+    detached = tensor.detach()
+    return detached.to_local() if hasattr(detached, "to_local") else detached
+
+
+def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
+    """Round away the last NOISY_BITS bits of float32 values before a copy to a 16-bit `target`. A
+    mean of 16-bit numbers often lies halfway between two 16-bit numbers, and all peers must round
+    it in the same direction.
+    """
+    import torch
+
+    if target.dtype.itemsize >= 4:
+        return value
+    # Round the bit pattern to the nearest multiple of `unit`: add half of it, then clear the low
+    # bits.
+    unit = 1 << NOISY_BITS
+    return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
+
+
+def _tensor_at(model: torch.nn.Module, path: Sequence[str]) -> torch.Tensor | None:
+    """Return the parameter or buffer at a path, or None. It avoids `getattr`, because pruning
+    replaces the attribute by a computed tensor."""
+    module: Any = model
+    for part in path[:-1]:
+        if (module := module._modules.get(part)) is None:  # noqa: SLF001
+            return None
+    for registry in (module._parameters, module._buffers):  # noqa: SLF001
+        if path[-1] in registry:
+            tensor: torch.Tensor | None = registry[path[-1]]
+            return tensor
+    return None
+
+
+def _describe_change(name: str, shape: tuple[int, ...], current: torch.Tensor | None) -> str:
+    if current is None:
+        return f"{name} has left the model since attach"
+    return f"{name} had the shape {list(shape)} at attach and has {list(current.shape)} now"
+
+
+def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
+    """Whether the values from `start` to before `stop` are partly in `ranges`; None is all."""
+    return ranges is None or any(begin < stop and start < end for begin, end in ranges)
+
+
+def _refuse_without_values(model: torch.nn.Module) -> None:
+    """Raise Refused if a tensor has no values: its layer is lazy and has seen no batch yet, or it
+    is on the device `meta`.
+    """
+    from torch.nn.parameter import is_lazy
+
+    for name, tensor in [*model.named_parameters(), *model.named_buffers()]:
+        if is_lazy(tensor):
+            raise Refused(
+                f"{name} has no shape yet, because its layer is lazy; call the model with one batch"
+                " before attach"
+            )
+        if tensor.is_meta:
+            raise Refused(f"{name} has no values (device 'meta'); load the model before attach")
+
+
+def _trained_parameters(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    return ((name, weight) for name, weight in model.named_parameters() if weight.requires_grad)
+
+
+def _shared_frozen_parameters(
+    model: torch.nn.Module, shared: Container[int]
+) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the frozen floating-point parameters whose ids are in `shared`."""
+    for name, weight in model.named_parameters():
+        if not weight.requires_grad and id(weight) in shared and weight.is_floating_point():
+            yield name, weight
+
+
+def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
+    """Yield the buffers that are statistics. The others are constants: those with infinite values
+    (attention masks), sparse ones, and quantized weights of 8 bits or less."""
+    persistent = model.state_dict().keys()
+    for name, buffer in model.named_buffers():
+        is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)
+        if name in persistent and is_float and not is_quantized(buffer) and _is_finite(buffer):
+            yield name, buffer
+
+
+def _is_finite(tensor: torch.Tensor) -> bool:
+    values = tensor if hasattr(tensor, "to_local") else plain(tensor)
+    return bool(values.isfinite().all())
+
+
+def is_ordinary(tensor: torch.Tensor) -> bool:
+    """Whether a tensor is dense, with real numbers that torch computes with."""
+    import torch
+
+    return (
+        tensor.layout == torch.strided
+        and str(tensor.dtype).removeprefix("torch.") in ORDINARY_DTYPES
+    )
+
+
+def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
+    """Collect what the model's state_dict has besides the `exchanged` tensors (`StateExtras`)."""
+    first_names = {id(tensor): name for name, tensor in exchanged.items()}
+    buffers = {
+        id(buffer)
+        for buffer in model.buffers()
+        if buffer.numel() <= MAX_CONSTANT_VALUES and is_ordinary(buffer) and not is_wrapper(buffer)
+    }
+    extras: StateExtras = {"tied": {}, "constants": {}}
+    for name, tensor in model.state_dict(keep_vars=True).items():
+        unwrapped = unwrapped_name(model, name)
+        if id(tensor) in first_names:
+            if unwrapped not in exchanged:
+                extras["tied"][unwrapped] = first_names[id(tensor)]
+        elif id(tensor) in buffers:
+            dtype = str(tensor.dtype).removeprefix("torch.")
+            extras["constants"][unwrapped] = [dtype, tensor.tolist()]
+    return extras
+
+
+def dimension(shapes: Shapes) -> int:
+    """The number of values in tensors of these shapes."""
+    return sum(math.prod(shape) for _, shape in shapes)

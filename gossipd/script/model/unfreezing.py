@@ -1,0 +1,161 @@
+"""Defines `TrainedModel`, the part of a script's model that is exchanged. It grows if the script
+unfreezes layers later, as transfer learning does with the body of a model.
+
+At each exchange of weights with other peers, `requires_grad` is checked again. A layer that was
+trained once stays in the exchange, because some scripts freeze and unfreeze layers in every step
+(GANs). A new tensor under a known name is not a new layer: it replaces the old tensor
+(`gossipd.script.model.tensors`).
+
+A newly unfrozen layer is trained for up to a round before it is exchanged. With secure aggregation,
+other peers must not see these steps. So the layer is reset to its *originals*, the values that it
+had before these steps.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.hooks.step_hooks import listen_to_steps
+from gossipd.script.model.declarations import Declarations
+from gossipd.script.model.tensors import Tensors
+from gossipd.script.model.weights import modules_of, weights_of
+from gossipd.script.terminal import say
+
+if TYPE_CHECKING:
+    import torch
+
+    from gossipd.script.model.tensors import Weights
+    from gossipd.script.processes.ranks import Ranks
+
+
+class TrainedModel:
+    """The part of a script's model that is trained and exchanged, which may grow."""
+
+    def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
+        """`shared` and `personal` are the arguments of `gossipd.attach`
+        (`gossipd.script.model.declarations`): frozen tensors that are exchanged too, and tensors
+        that may differ between peers. `ranks` stands for the script's processes. Raises Refused if
+        there is nothing to train, or if these arguments do not fit the model.
+        """
+        self.declared = Declarations(model, shared=shared, personal=personal)
+        self._model = self.declared.model
+        self._ranks = ranks
+        # Copies the exchanged values to and from the flat vector that peers average.
+        self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
+        self.declared.check(self.exchanged())
+        self.modules = modules_of(self._model)
+        self.has_grown_before = False
+        self.has_stepped = False
+        """Whether the weights are known to be trained on this owner's records."""
+        self.are_new_layers_untrained = False
+        """Whether the layers that were added last are known to be untrained on this owner's
+        records.
+        """
+        self._originals: dict[str, torch.Tensor] = {}
+        # Whether `before_step` has been called. It never is if the script has no optimizer of
+        # torch, and then no originals are kept.
+        self._has_seen_optimizer = False
+        # The parameters that are exchanged, by name.
+        self._known = {
+            name: weight for name, weight in self.parameters().items() if weight.requires_grad
+        }
+
+    def keep_originals(self) -> None:
+        """From now on, copy each new layer before an optimizer changes it."""
+        if self.parameters():
+            listen_to_steps(self)  # every torch optimizer now calls `before_step`
+
+    def before_step(self, optimizer: Any) -> None:
+        """Copy each newly unfrozen layer, before an optimizer of this process changes it."""
+        self._has_seen_optimizer = True
+        _, new = self._known_and_new()
+        for name, weight in new.items():
+            if name not in self._originals:
+                self._originals[name] = weight.detach().clone()
+
+    def after_step(self) -> None:
+        """Note that the weights were trained on this owner's records."""
+        self.has_stepped = True
+        self.are_new_layers_untrained = False
+
+    def _known_and_new(self) -> tuple[dict[str, torch.Tensor], dict[str, torch.Tensor]]:
+        """Return the parameters that are exchanged already, and those that are newly trained."""
+        ids = {id(weight) for weight in self._known.values()}
+        parameters = self.parameters()
+        known = {
+            name: weight
+            for name, weight in parameters.items()
+            if name in self._known or id(weight) in ids
+        }
+        new = {
+            name: weight
+            for name, weight in parameters.items()
+            if weight.requires_grad and name not in known
+        }
+        return known, new
+
+    def has_grown(self) -> bool:
+        """Check whether the script trains more layers than before. If so, rebuild `weights`."""
+        known, new = self._known_and_new()
+        if new:
+            self.declared.check([*self.exchanged(), *new.values()])
+        self._known = known | new
+        if not new:
+            return False
+        self.has_grown_before = True
+        # Reset the new layers. A layer without an original has had no step, provided that the steps
+        # are seen at all. A layer whose shape has changed cannot be reset.
+        self.are_new_layers_untrained = self._has_seen_optimizer
+        for name in new.keys() & self._originals.keys():
+            original = self._originals.pop(name)
+            if original.shape == new[name].shape:
+                new[name].detach().copy_(original)
+            else:
+                self.are_new_layers_untrained = False
+        # `weights_of` takes only parameters that require gradients. So parameters that were trained
+        # before, and are frozen now, are unfrozen for that call.
+        frozen = [weight for weight in self._known.values() if not weight.requires_grad]
+        for weight in frozen:
+            weight.requires_grad_(True)
+        try:
+            self.weights = weights_of(self._model, self._ranks, say, self.declared.shared())
+        finally:
+            for weight in frozen:
+                weight.requires_grad_(False)
+        return True
+
+    def parameters(self) -> dict[str, torch.Tensor]:
+        """Return all parameters that the model has now, also the frozen ones. The result is empty
+        if the model is a plain dictionary of tensors or arrays.
+        """
+        if not (modules := modules_of(self._model)):
+            return {}
+        return {
+            f"{number}.{name}": weight
+            for number, module in enumerate(modules)
+            for name, weight in module.named_parameters()
+        }
+
+    def tensors(self) -> list[torch.Tensor]:
+        """Return the tensors that an optimizer of this model can have."""
+        return list((self.parameters() or self._model).values())
+
+    def exchanged(self) -> list[torch.Tensor]:
+        """The torch tensors of `weights`."""
+        return self.weights.tensors() if isinstance(self.weights, Tensors) else []
+
+    def exchanged_parameters(self) -> list[torch.Tensor]:
+        """Return `exchanged` without the buffers."""
+        return self.exchanged()[: len(self.weights.parameters)]
+
+    def writable(self) -> list[Any]:
+        """Return the exchanged parameters as tensors or arrays that can be changed in place. The
+        list is empty if any parameter cannot be changed in place.
+        """
+        if isinstance(self.weights, Tensors):
+            values = [tensor.data for tensor in self.exchanged_parameters()]
+            is_plain = all(type(value).__name__ == "Tensor" for value in values)  # not sharded
+        else:
+            values = [self._model[name] for name, _ in self.weights.parameters]
+            is_plain = all(type(value).__name__ == "ndarray" for value in values)
+        return values if is_plain else []

@@ -1,0 +1,1 @@
+"""Reads and changes the state and the learning rates of a script's optimizers."""

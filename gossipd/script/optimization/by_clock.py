@@ -1,0 +1,173 @@
+"""Ends a script's turns after a fixed time, and scales their learning rate. This is for jobs that
+set `training.round_s`.
+
+A *turn* is the script's local training in one round. If turns end after a fixed time, fast peers
+take more steps than slow peers. So the daemon's *learner* process, which averages the models,
+scales each turn's change of the weights to a common number of steps (`learner.job.pace`). The
+learner also gives each turn a factor for the learning rate, which `RateScaler` or `StepScaler`
+applies.
+
+Rules kept here:
+- a turn has at least one step. It gets a further step if that step is expected to end in time;
+- the clock is read at most once a step, so no turn ends between accumulated batches;
+- if the script has several processes, the first process reads the clock, and broadcasts the step of
+  the next check. A turn of n steps takes about 1.5·log₂ n such broadcasts;
+- the learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
+  checkpoints see the script's own rate. Without a known optimizer, each step is scaled afterwards.
+"""
+
+from __future__ import annotations
+
+import copy
+import math
+from collections.abc import Callable, Iterable
+from time import monotonic
+from typing import Any
+
+from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.hooks.step_hooks import hook_steps
+from gossipd.script.processes.ranks import Ranks
+
+# Until the next check, processes take at most this multiple of the steps that were timed. A GPU
+# queues its work, so the first steps of a turn can look much faster than they are.
+MAX_EXTRAPOLATION = 3
+# The optimizers of torch whose step is proportional to the current learning rate.
+PROPORTIONAL = ("SGD", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Adagrad")
+# Scaling each step afterwards needs a copy of the weights on their device: up to 128 MB in float32.
+MAX_COPIED_VALUES = 2**25
+
+
+class Deadline:
+    """Decides after which step a turn ends. The turn begins when this is created."""
+
+    def __init__(self, seconds: float, ranks: Ranks) -> None:
+        self._seconds = seconds
+        self._ranks = ranks
+        self._began = monotonic()
+        self._next_check = 1  # the step after which the clock is read
+        self._is_over = False
+
+    def is_over(self, steps: int) -> bool:
+        """Check whether the turn ends now that it has `steps` steps. All processes must call
+        this.
+        """
+        if not self._is_over and steps >= self._next_check:
+            further: int = self._ranks.share(self._further_steps(steps))
+            self._next_check = steps + further
+            self._is_over = not further
+        return self._is_over
+
+    def steps_beyond(self, steps: int) -> int:
+        """Return how many of the turn's `steps` were taken after its deadline had passed."""
+        # Once the turn is over, `_next_check` stays at the step that has ended it.
+        return max(0, steps - self._next_check)
+
+    def _further_steps(self, steps: int) -> int:
+        """Return how many steps to take before the clock is read again, 0 to end the turn."""
+        elapsed_s = monotonic() - self._began
+        # End the turn if one more step of average length would pass the deadline.
+        if elapsed_s * (steps + 1) > self._seconds * steps:
+            return 0
+        if self._ranks.count == 1 or not elapsed_s:
+            return 1
+        steps_that_fit = int((self._seconds - elapsed_s) * steps / elapsed_s)
+        # Check again after half of the steps that still fit, because each check is a broadcast.
+        return max(1, min(steps_that_fit // 2, MAX_EXTRAPOLATION * steps))
+
+
+class RateScaler:
+    """Multiplies the learning rate of a script's optimizers during their steps."""
+
+    def __init__(self, optimizers: Optimizers | None) -> None:
+        self._optimizers = optimizers
+        self._factor = 1.0
+        self._hooked: list[Any] = []  # the optimizers that got the hooks at the turn's beginning
+        self._original_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
+
+    def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
+        """Multiply the learning rate by `factor` from now on. The factor stays 1 unless all trained
+        `parameters` belong to optimizers whose step is proportional to the rate.
+        """
+        optimizers = self._optimizers
+        self._factor = 1.0
+        if optimizers is None or not all(map(is_proportional, optimizers.with_wrappers)):
+            return
+        trained = {id(weight) for weight in parameters if weight.requires_grad}
+        if not trained <= weights_in(optimizers.all):
+            return
+        self._factor = factor
+        for optimizer in optimizers.all:
+            hook_steps(optimizer, self._scale, self._restore)
+        self._hooked = optimizers.all
+
+    def end_turn(self) -> float:
+        """Return to the script's own rate. Returns the factor that the turn's steps had."""
+        self._restore()
+        factor = self._factor
+        self._factor = 1.0
+        # If the script has replaced an optimizer during the turn, the new optimizer had no hooks.
+        is_replaced = self._optimizers is not None and self._optimizers.all != self._hooked
+        return 1.0 if is_replaced else factor
+
+    def _scale(self, optimizer: Any, *_: Any) -> None:
+        """The hook before an optimizer's step: multiply its learning rates."""
+        self._restore()  # the last step may have raised an error
+        if self._factor == 1:
+            return
+        for group in optimizer.param_groups:
+            self._original_rates.append((group, group["lr"]))
+            group["lr"] = group["lr"] * self._factor
+
+    def _restore(self, *_: Any) -> None:
+        """The hook after an optimizer's step: put the script's own learning rates back."""
+        while self._original_rates:
+            group, rate = self._original_rates.pop()
+            group["lr"] = rate
+
+
+class StepScaler:
+    """Scales the change of the weights after each step, which has the effect of another learning
+    rate. This is for scripts whose optimizer gossipd does not know.
+    """
+
+    def __init__(self, values: Callable[[], list[Any]]) -> None:
+        """`values` returns the trained tensors or arrays, which are changed in place."""
+        self._values = values
+        self._factor = 1.0
+        self._before: list[Any] = []  # the weights before the current step; empty if not scaling
+
+    def begin_turn(self, factor: float) -> None:
+        """Use this factor from now on, unless the model is large or has fewer than 32 bits."""
+        self.end_turn()
+        values = self._values()
+        if factor == 1 or not values or any(value.dtype.itemsize < 4 for value in values):
+            return
+        if sum(math.prod(value.shape) for value in values) <= MAX_COPIED_VALUES:
+            self._factor = factor
+            self._before = [copy.deepcopy(value) for value in values]
+
+    def after_step(self) -> None:
+        """Scale the change since the last call."""
+        if not self._before:
+            return
+        # `_values` returns an empty list if the script has replaced an array by one that cannot be
+        # changed in place. The lengths then differ, and nothing is scaled.
+        for value, before in zip(self._values(), self._before, strict=False):
+            # Compute the scaled result in `before`, which is then also the start of the next step.
+            before += self._factor * (value - before)
+            value[...] = before
+
+    def end_turn(self) -> float:
+        """Scale no further step. Returns the factor that the turn's steps had."""
+        factor = self._factor
+        self._factor = 1.0
+        self._before = []
+        return factor
+
+
+def is_proportional(optimizer: Any) -> bool:
+    optimizer_type = type(optimizer)
+    return (
+        optimizer_type.__module__.startswith("torch.optim")
+        and optimizer_type.__name__ in PROPORTIONAL
+    )

@@ -1,0 +1,303 @@
+"""Implements `gossipd.config`, which gives a script the hyperparameters of its experiment. An
+*experiment* is all runs of a script with one set of such values.
+
+The *leader* is the peer that has submitted the job, usually the network's founder. The defaults in
+the leader's script, and its flags `gossipd run --set`, give the values. The script of every other
+peer is a *follower*, and gets the values from the job.
+
+A *run* is one training of the job. A script *attaches* when it calls `gossipd.attach`, which
+connects it to its daemon. The daemon numbers the experiments from 1.
+
+Rules kept here:
+- a script gets values only under the keys that it declares, and of its defaults' types;
+- the call changes nothing at the daemon, so a program may import a script that makes it;
+- a child process that makes the same call, such as a worker of a DataLoader, gets the same values;
+- a child of `multiprocessing` that makes no call attaches with its parent's values, whether it was
+  forked or spawned, as by Lightning's `ddp_spawn`.
+"""
+
+from __future__ import annotations
+
+import difflib
+import json
+import multiprocessing
+import numbers
+import os
+import time
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from gossipd.client import TIMED_OUT, UNREACHABLE, ControlError, Target, call, locate
+from gossipd.script.processes.preemption import refuse_if_preempted
+from gossipd.script.processes.process_peers import is_alone
+from gossipd.script.processes.ranks import current_ranks, in_first_process
+from gossipd.script.protocol import Refused, wrong_flag
+from gossipd.script.runs.arguments import read_positional
+from gossipd.script.runs.config_values import (
+    FRESH,
+    SET,
+    Config,
+    Value,
+    config_in_words,
+    why_no_config,
+)
+from gossipd.script.terminal import Waiting
+
+if TYPE_CHECKING:
+    from gossipd.api.scripts import ExperimentStanding, FoundConfig
+
+# The environment variable that passes the result of `config` on to child processes.
+INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
+# If no other script trains the last experiment, a follower waits this many seconds for the next
+# experiment. Owners who start their commands together do so in any order, so the leader may be
+# late.
+NEXT_EXPERIMENT_S = 30.0
+FOR_NEXT_EXPERIMENT = (
+    f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
+    " with gossipd run, this script goes through the last one"
+)
+FOR_STARTING_LEADER = "the founder's script is starting; its values come when it attaches"
+OLD_DAEMON = "this daemon is too old for gossipd.config and for named runs; upgrade it"
+METHOD_NOT_FOUND = "method_not_found"
+TRUTH_VALUES = {"true": True, "yes": True, "1": True, "false": False, "no": False, "0": False}
+TYPE_NAMES = {bool: "true or false", int: "an integer", float: "a number", str: "a text"}
+
+
+@dataclass
+class DeclaredConfig:
+    """The hyperparameters with which this process trains.
+
+    - `values`: the hyperparameters, by name;
+    - `followed`: the number of the leader's experiment that the values are from; 0 if they are
+      this script's own;
+    - `experiments`: for each daemon's socket path, the number of the experiment to which the
+      process has attached with these values.
+    """
+
+    values: Config = field(default_factory=dict)
+    followed: int = 0
+    experiments: dict[str, int] = field(default_factory=dict)
+
+
+_declared = DeclaredConfig()
+# By the number of an experiment that no script trains: the time at which a follower stops waiting
+# for the next experiment.
+_gives_up_at: dict[int, float] = {}
+
+
+def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[str, Any]:
+    """Declare the script's settings, and return them with the values of its experiment.
+
+    `defaults` are numbers, truth values and short texts. At the founder, `gossipd run --set
+    lr=0.03` changes one; other values begin another experiment. A partner's script gets the
+    founder's values, and waits until there are some. Without a daemon, the script gets its own.
+
+    `config(args, "lr", "epochs")` takes these defaults from argparse's namespace, and also sets the
+    experiment's values there. `data_dir` is the daemon's data directory, as in `gossipd.attach`. It
+    may be left out before a namespace.
+
+    Call it once, before `attach`; with torch.distributed, after `init_process_group`.
+
+    Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
+    the script does not declare."""
+    global _declared
+    # Step 1: collect and check the defaults, from argparse's namespace and from the keywords.
+    positional = read_positional([data_dir, *arguments])
+    data_dir = positional.data_dir
+    if duplicate_keys := positional.values.keys() & defaults.keys():
+        raise TypeError(
+            f"gossipd.config: {min(duplicate_keys)} is both an argument's name and a keyword"
+        )
+    declared = {
+        key: _as_builtin(key, value) for key, value in (positional.values | defaults).items()
+    }
+    if reason := why_no_config(declared):
+        raise ValueError(f"gossipd.config: {reason}")
+    # Step 2: find the values. If the parent process has made the same call, which `call_key`
+    # identifies, take its result. Otherwise ask the daemon. With torch.distributed, only the first
+    # process asks, and all processes get its result.
+    flag_values = _values_from_flags(declared)
+    call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
+    inherited = _inherited_config(call_key)
+    followed, values = inherited or in_first_process(
+        current_ranks(), lambda: _find_config(data_dir, declared, flag_values)
+    )
+    # Step 3: keep the result for child processes and for `attach`. A repeated call with the same
+    # result leaves `_declared` as it is. The comparison uses JSON, where 1, 1.0 and true differ.
+    os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
+    if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
+        _declared = DeclaredConfig(values, followed)
+    # Step 4: combine the values. Flags override the defaults, and the experiment overrides both.
+    chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
+    source = "the founder's experiment" if followed else "--set"
+    # `set_values` writes them into argparse's namespace, if the script has passed one.
+    positional.set_values(chosen, source="" if inherited else source)
+    return chosen
+
+
+def declared_config() -> DeclaredConfig:
+    """Return what the last call of `config` has declared; no values before the first."""
+    global _declared
+    # A child of `multiprocessing` that has not called `config` takes its parent's values. Any other
+    # child is a program of its own, which has not asked for these values.
+    is_worker = multiprocessing.parent_process() is not None
+    if is_worker and _declared == DeclaredConfig() and (inherited := _inherited_config()):
+        followed, values = inherited
+        _declared = DeclaredConfig(values, followed)
+    return _declared
+
+
+def fresh_after() -> int | None:
+    """Return the job's version at the start of `gossipd run --fresh`; None without that flag. The
+    flag asks for a new run in place of the one that the job had then.
+    """
+    text = os.environ.get(FRESH, "")
+    return int(text) if text.isdecimal() else None
+
+
+def set_texts() -> dict[str, str]:
+    """Return the flags --set of `gossipd run`. Raises Refused."""
+    try:
+        return {
+            str(key): str(text) for key, text in json.loads(os.environ.get(SET) or "{}").items()
+        }
+    except (ValueError, AttributeError):
+        raise Refused(f"{SET} is for gossipd run; unset it, and write --set KEY=VALUE") from None
+
+
+def why_await_next_experiment(answer: ExperimentStanding) -> str:
+    """Return the reason why a follower should wait for a newer experiment than the one in the
+    daemon's `answer`, or '' if it should not wait. The leader's script may still be starting and
+    loading its data.
+    """
+    if not answer["experiment"]:
+        return ""
+    if answer["is_leader_starting"]:
+        return FOR_STARTING_LEADER
+    # If another script trains this experiment now, the follower joins it at once.
+    if not answer["is_idle"]:
+        return ""
+    # No script trains it, so the leader may be about to begin the next one. Wait a limited time.
+    now = time.monotonic()
+    gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
+    return FOR_NEXT_EXPERIMENT if now < gives_up_at else ""
+
+
+def is_unknown_method(error: ControlError) -> bool:
+    """Whether a call has failed because the daemon is of an earlier release."""
+    return isinstance(error.data, dict) and error.data.get("kind") == METHOD_NOT_FOUND
+
+
+def _as_builtin(key: str, value: Any) -> Value:
+    """Convert a default to a built-in type: it may be NumPy's."""
+    if isinstance(value, bool):
+        return value
+    if isinstance(value, str):
+        return str.__str__(value)  # a plain str, even for a subclass with its own `__str__`
+    if isinstance(value, numbers.Integral):
+        return int(value)
+    if isinstance(value, numbers.Real):
+        return float(value)
+    raise TypeError(
+        f"gossipd.config: {key} is a {type(value).__name__}, but must be a number, a truth value or"
+        ' a short text. Write a list as a text, such as "64,32", and split it in the script'
+    )
+
+
+def _values_from_flags(declared: Config) -> Config:
+    """Read the flags --set by the types of the defaults. Raises Refused."""
+    values = {}
+    for key, text in set_texts().items():
+        if key not in declared:
+            close_matches = difflib.get_close_matches(key, declared, n=1)
+            hint = (
+                f"did you mean {close_matches[0]}?"
+                if close_matches
+                else f"it has: {', '.join(declared)}"
+            )
+            raise wrong_flag(f"--set {key}: the script's gossipd.config has no such key; {hint}")
+        kind = type(declared[key])
+        try:
+            values[key] = TRUTH_VALUES[text.lower()] if kind is bool else kind(text)
+        except (KeyError, ValueError):
+            default = f"because its default is {declared[key]!r}"
+            reason = f"--set {key}={text}: it must be {TYPE_NAMES[kind]}, {default}"
+            raise wrong_flag(reason) from None
+    if reason := why_no_config(values):
+        raise wrong_flag(f"--set: {reason}")
+    return values
+
+
+def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
+    """Return the result of the parent process's last call of `config`, as `_find_config` returns
+    it, or None. If `call_key` is given, the parent's call must have had the same arguments.
+    """
+    try:
+        pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
+    except (ValueError, TypeError):
+        return None
+    # The process that has set the variable sees it too, but must not inherit from itself.
+    return (followed, values) if pid != os.getpid() and call_key in (None, key) else None
+
+
+def _find_config(
+    data_dir: str | os.PathLike[str] | None, declared: Config, flag_values: Config
+) -> tuple[int, Config]:
+    """Return the number of the experiment that this script follows, and the run's values. The
+    number is 0 if the script uses its own values. `flag_values` come from the flags --set.
+    """
+    answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
+    # A script without a daemon, and the leader's script, use their own defaults and flags.
+    if answer is None or answer["leads"]:
+        return 0, declared | flag_values
+    _check_followed(answer["config"], declared)
+    return answer["experiment"], answer["config"]
+
+
+def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None:
+    """Return the answer of `script.config` once there are values; None without a daemon."""
+    waiting = Waiting()
+    while True:
+        # Stop waiting if a scheduler has told this script to end.
+        refuse_if_preempted()
+        try:
+            params = {"values": flag_values, "fresh_after": fresh_after()}
+            answer = call(target, "script.config", params)
+        except ControlError as error:
+            if error.exit_code == UNREACHABLE:
+                return None  # `attach` says so, unless the script trains alone
+            if error.exit_code != TIMED_OUT:
+                raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
+            # The call has timed out. Show the error as the reason for the wait, and ask again.
+            waiting.pause(str(error))
+            continue
+        if answer["is_refused"]:
+            raise Refused(answer["reason"])
+        # Ask again as long as the daemon, or the wait for a newer experiment, gives a reason.
+        if not (reason := answer["reason"] or why_await_next_experiment(answer)):
+            return answer
+        waiting.pause(reason)
+
+
+def _check_followed(values: Config, declared: Config) -> None:
+    """Raise Refused unless the script declares each of the founder's values, with its type."""
+    for key, value in values.items():
+        shown = config_in_words({key: value})
+        if key not in declared:
+            raise Refused(
+                f"the founder's experiment has {shown}, but this script's gossipd.config has no"
+                " such key. Use the same script as the founder"
+            )
+        if type(_widened(value, declared[key])) is not type(declared[key]):
+            needs_float_default = type(value) is float and type(declared[key]) is int
+            remedy = f", with the default {declared[key]}.0" if needs_float_default else ""
+            raise Refused(
+                f"the founder's experiment has {shown}, but this script's gossipd.config takes"
+                f" {TYPE_NAMES[type(declared[key])]} there. Use the same script as the"
+                f" founder{remedy}"
+            )
+
+
+def _widened(value: Value, default: Value) -> Value:
+    """Convert an integer to a float if the default is a float."""
+    return float(value) if type(value) is int and type(default) is float else value

@@ -1,0 +1,166 @@
+"""Connects a training script to its learner: waits until the learner listens, and performs the
+handshake. `gossipd.attach` calls this.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. The
+script sends a *hello*, and the learner answers with a *welcome* and shared memory
+(`gossipd.script.transport.handshake`). An `Attachment` holds the result.
+
+A *run* is one training of a job, and a *turn* is the script's local training in one round. A
+`Target` is the address of the daemon's control API.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from gossipd.client import UNREACHABLE, ControlError, Target, call
+from gossipd.script.model.tensors import Weights, dimension
+from gossipd.script.processes.preemption import refuse_if_preempted
+from gossipd.script.processes.ranks import Ranks, in_first_process
+from gossipd.script.protocol import (
+    ChannelClosed,
+    JsonChannel,
+    Message,
+    NotRunning,
+    Refused,
+)
+from gossipd.script.runs.finding import RunRequest
+from gossipd.script.terminal import Waiting
+from gossipd.script.transport.connection import SEE_STATUS, Attachment
+from gossipd.script.transport.handshake import Hello, Welcome
+from gossipd.script.transport.segments import BYTES_PER_VALUE, Segments, released_names
+from gossipd.system import local_connections
+
+if TYPE_CHECKING:
+    from gossipd.api.training import TrainStatus
+
+# The timeout for asking the daemon why the script waits. It is short, because the learner may send
+# the next turn meanwhile.
+STATUS_S = 2.0
+SCRIPT = "script"  # the job's model.name for training scripts
+
+
+def connect_in_first_process(ranks: Ranks, connect: Callable[[], Attachment]) -> Attachment:
+    """Call `connect` in the first process of torch.distributed. The other processes get only the
+    welcome message, or the same error.
+    """
+    attachment: Attachment | None = None
+
+    def welcome_of_new_connection() -> Welcome:
+        nonlocal attachment
+        attachment = connect()
+        return attachment.welcome
+
+    welcome = in_first_process(ranks, welcome_of_new_connection)
+    return attachment or Attachment(welcome)
+
+
+def connect_to_learner(
+    target: Target, weights: Weights, hello: Hello, request: RunRequest
+) -> Attachment:
+    """Wait for the script's run and its learner, and connect. Raises NotRunning or Refused."""
+    waiting = Waiting()
+    while True:
+        refuse_if_preempted()
+        location = request.locate(hello)  # another job may arrive while the script waits
+        if not location.reason:  # a reason says why the script has to wait for its run
+            addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
+            if (attachment := try_to_connect(target, weights, addressed)) is not None:
+                request.on_attached(location)
+                return replace(attachment, why_waiting=lambda: _why_no_turn(target))
+        waiting.pause(location.reason or _why_waiting(target))
+
+
+def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment | None:
+    """Try the handshake once. Returns None if no learner accepts the script now. Raises Refused."""
+    path = _script_socket(target)
+    with contextlib.suppress(OSError):
+        channel = JsonChannel(local_connections.connect(path))
+        try:
+            channel.send("hello", **hello.to_message())
+            if (reply := channel.receive()) is not None:
+                return _attachment_from(reply, channel, weights)
+        except ChannelClosed:  # the daemon ends, or the learner has another run
+            channel.close()
+    return None
+
+
+def _script_socket(target: Target) -> Path:
+    """Return the socket on which the learner of the script's job listens."""
+    # `target.job` is set if the script names one of the network's jobs. Only the daemon knows that
+    # job's path.
+    if target.job:
+        with contextlib.suppress(ControlError):
+            return Path(call(target, "train.status")["script_socket"])
+    return target.socket_path.with_suffix(".script")
+
+
+def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> Attachment:
+    """Read the learner's reply to a hello, and map the shared memory. Raises Refused."""
+    if reply["kind"] == "refuse":
+        channel.close()
+        raise Refused(reply["reason"])
+    try:
+        welcome = Welcome.from_message(reply)
+    except ValueError as error:
+        channel.close()
+        raise Refused(
+            f"the daemon's welcome is malformed ({error}); install the same gossipd for both"
+        ) from None
+    shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
+    size_bytes = BYTES_PER_VALUE * dimension(shapes)
+    # A *segment* is one block of the shared memory, and `channel.segments` has their descriptors.
+    # Daemons up to release 0.5.0 do not name them, so the names follow from their fixed order.
+    names = welcome.segment_names or released_names(
+        has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
+    )
+    segments = Segments.map(dict(zip(names, channel.segments, strict=True)), size_bytes)
+    return Attachment(welcome, channel, segments)
+
+
+def _why_waiting(target: Target) -> str:
+    """Why no learner accepts a script now. Raises NotRunning without a daemon, and Refused if the
+    network trains a built-in model."""
+    try:
+        job = call(target, "job.show")["job"]
+        status = call(target, "train.status")
+    except ControlError as error:
+        if error.exit_code == UNREACHABLE:
+            hint = "or set GOSSIPD_ALONE=1 to train without a network"
+            raise NotRunning(f"{error}, {hint}") from None
+        return str(error)
+    if job is None:
+        return (
+            'the network has no job yet; submit one with [model] name = "script":'
+            " gossipctl job submit FILE (gossipd manual scripts)"
+        )
+    if (name := job["model"]["name"]) != SCRIPT:
+        raise Refused(
+            f"the network trains the built-in model {name!r}, not a script; its daemons do that by"
+            ' themselves. To train this script, submit a job with [model] name = "script"'
+            " (gossipd manual scripts)"
+        )
+    # The daemon's reason would advise the user to start a script.
+    if status["state"] == "no script":
+        return "the daemon is starting"
+    return _wait_reason_of(status)
+
+
+def _why_no_turn(target: Target) -> str:
+    """Ask the daemon why the learner sends nothing to an attached script."""
+    try:
+        return _wait_reason_of(call(target._replace(timeout_s=STATUS_S), "train.status"))
+    except ControlError:  # if it has ended, the script notices that next
+        return SEE_STATUS
+
+
+def _wait_reason_of(status: TrainStatus) -> str:
+    if wait := status.get("script_wait"):  # older daemons lack the key
+        return wait
+    reason = f" ({status['reason']})" if status["reason"] else ""
+    finding = f"the daemon is {status['state']}{reason}"
+    return finding if status["state"] == "starting" else f"{finding}; see: gossipctl status"

@@ -1,0 +1,259 @@
+"""Asks the daemon to which run a script should attach, and submits that run if it is new.
+
+A *run* is one training of a job. An *experiment* is all runs with one *config*, the hyperparameters
+from `gossipd.config`. The *leader* is the peer that has submitted the job. Only the leader's script
+submits runs; the other scripts *follow*. The *learner* is the daemon's process to which the script
+attaches, with a *hello* message that the learner answers with a *welcome*.
+
+The daemon makes the decision, in `daemon.job.scripts.finding`. A *plain* script has neither a
+config nor a name for its run. It attaches to the current job, so it also works with an older daemon
+that knows no named runs.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import sys
+import threading
+import time
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from gossipd.client import MAX_TIMEOUT_S, TIMED_OUT, UNREACHABLE, ControlError, Target, call
+from gossipd.script.model.tensors import dimension
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import NotRunning, Refused, RunRefused, wrong_flag
+from gossipd.script.runs.config import (
+    OLD_DAEMON,
+    declared_config,
+    fresh_after,
+    is_unknown_method,
+    set_texts,
+    why_await_next_experiment,
+)
+from gossipd.script.runs.config_values import run_in_words, why_no_text
+from gossipd.script.runs.credentials import is_credential
+from gossipd.script.runs.run_length import Planner
+from gossipd.script.terminal import say
+from gossipd.script.transport.handshake import Hello, Welcome
+from gossipd.script.transport.segments import BYTES_PER_VALUE
+from gossipd.system.console import can_ask
+
+if TYPE_CHECKING:
+    from gossipd.api.scripts import FoundRun
+
+FETCH_S = 2.0  # between two requests for the model of a missed run
+HAS_CREDENTIALS = (
+    "the config seems to have a credential ({keys}), and every member of the network gets the"
+    " config. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read"
+    " it from an environment variable"
+)
+NO_CONFIG = (
+    "--set has no effect, because the script has not called gossipd.config before gossipd.attach."
+    " Declare its settings, as in: config = gossipd.config(lr=0.01)"
+)
+OTHER_CONFIGS = (
+    "this script's processes have different configs: call gossipd.config in each, after"
+    " torch.distributed.init_process_group"
+)
+OLD_FOR_FRESH = "this daemon is too old for --fresh; upgrade it"
+
+
+@dataclass(frozen=True)
+class Location:
+    """The run to which a script should attach.
+
+    - `reason`: why the script has to wait first; '' if it can attach now;
+    - `experiment`: the number of the run's experiment; 0 for a plain script;
+    - `is_finished`: whether the run has ended already.
+    """
+
+    reason: str = ""
+    run: str = ""  # the id; '' for whichever is current
+    experiment: int = 0
+    is_finished: bool = False
+
+
+class _ThreadHistory(threading.local):
+    """What the scripts of this thread have asked for so far."""
+
+    def __init__(self) -> None:
+        self.last: dict[str, tuple[str, str]] = {}  # by a daemon's socket: the config and the name
+        self.attached: set[str] = set()  # the ids of the runs
+
+
+_history = _ThreadHistory()
+
+
+def check_run_name(name: object) -> None:
+    """Raise TypeError or ValueError unless a run can have this name."""
+    if not isinstance(name, str):
+        raise TypeError(f'a run\'s name is a text, as in run=f"fold{{fold}}", not {name!r}')
+    if reason := why_no_text(name):
+        raise ValueError(f"the run's name {reason}")
+
+
+class RunRequest:
+    """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
+
+    def __init__(self, target: Target, name: str, planner: Planner, ranks: Ranks) -> None:
+        """`name` is the script's name for the run, or ''. `planner` fits a new run's length to the
+        script. All processes of the script (`ranks`) call this. Raises Refused.
+        """
+        self.welcome: Welcome | None = None
+        """The last welcome that the script has got."""
+        self.socket = str(target.socket_path)
+        self._target = target
+        self._name = name
+        self._planner = planner
+        # What the script has declared with `gossipd.config`. Its `followed` is the number of the
+        # leader's experiment from which the `values` came, or 0 if they are the script's own.
+        self._declared = declared_config()
+        self._is_plain = not (name or self._declared.values)
+        # The number of the experiment to which the script belongs; None while that is unknown.
+        self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
+        self._fetched_at = -math.inf  # when a missed run's model was last requested
+        config = json.dumps(self._declared.values, sort_keys=True)
+        # `set_texts` has the values of the flag --set, which need a config to apply to.
+        if set_texts() and not self._declared.values and not self._declared.followed:
+            raise wrong_flag(NO_CONFIG)
+        # Every process compares its config with the first process's config.
+        if not ranks.all(ranks.share(config) == config):
+            raise Refused(OTHER_CONFIGS)
+        last_config, last_name = _history.last.get(self.socket, ("", ""))
+        self.follows_other_run = last_config == config and last_name != name
+        """Whether the last `attach` was for another run of the same experiment."""
+        _history.last[self.socket] = (config, name)
+
+    def __str__(self) -> str:
+        return run_in_words(self._name, self._declared.values)
+
+    def locate(self, hello: Hello) -> Location:
+        """Ask the daemon once, and do what it says. Raises NotRunning or Refused.
+
+        The daemon may tell the script to submit the run, to wait, or to attach, or it may refuse.
+        """
+        try:
+            answer = self._ask()
+            if answer["action"] == "submit":
+                return self._submit(answer, hello)
+        except ControlError as error:
+            # A plain script can do without the daemon's answer, unless it needs a new run (`gossipd
+            # run --fresh`) from a daemon that is too old to find one.
+            if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
+                return self._after_error(error)
+            # The script tries to connect, and learns the cause of the error there.
+            return self._attach_to_current_job(hello)
+        if answer["action"] == "refuse":
+            raise (Refused if self._is_plain else RunRefused)(answer["reason"])
+        if answer["action"] == "wait":
+            self._fetch_if_missed(answer, hello)
+            return Location(answer["reason"])
+        if self._is_plain:
+            return self._attach_to_current_job(hello)
+        # The daemon has a run to attach to. A script that has not joined any experiment yet may
+        # have to wait for the next experiment instead.
+        has_experiment = self._experiment is not None or bool(self._declared.followed)
+        if not has_experiment and (reason := why_await_next_experiment(answer)):
+            return Location(reason)
+        return Location(
+            run=answer["run"], experiment=answer["experiment"], is_finished=answer["is_finished"]
+        )
+
+    def on_attached(self, location: Location) -> None:
+        """Remember the run and the experiment to which the script has attached. If the script has
+        to attach again, it stays in this experiment.
+        """
+        self._experiment = location.experiment
+        _history.attached.add(location.run)
+        if not self._is_plain:
+            self._declared.experiments[self.socket] = location.experiment
+        if not (location.is_finished or self.follows_other_run):
+            self._planner.explain()
+
+    def _attach_to_current_job(self, hello: Hello) -> Location:
+        """Let a plain script attach to the current job, after it has fitted that to its plan."""
+        self._planner.plan(hello.why_uncorrected or "")
+        return Location()
+
+    def _ask(self) -> FoundRun:
+        params = {
+            "name": self._name,
+            "config": self._declared.values,
+            "experiment": self._experiment,
+            "fresh_after": fresh_after(),
+        }
+        return call(self._target, "script.find_run", params)
+
+    def _submit(self, answer: FoundRun, hello: Hello) -> Location:
+        """Begin the run. Raises Refused, unless another job has come first."""
+        assert answer["job"] is not None
+        uncorrected = hello.why_uncorrected or ""
+        self._confirm_credentials()
+        try:
+            self._planner.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
+        except ControlError as error:
+            if error.exit_code in (UNREACHABLE, TIMED_OUT):
+                return self._after_error(error)
+            # If the current run is still the same, the job itself was refused. Otherwise another
+            # submission was faster, and the script asks again.
+            if self._ask()["run"] == answer["run"]:
+                raise Refused(f"{self} cannot begin: {error}") from None
+        # A location with a reason makes the script wait and ask again; it then finds the new run.
+        return Location(f"{self} begins")
+
+    def _confirm_credentials(self) -> None:
+        """Warn before credentials in the config leave. On a terminal, ask too, unless the members
+        have them already. Raises Refused or ControlError."""
+        values = self._declared.values
+        keys = [key for key in values if is_credential(key, values[key])]
+        if not keys:
+            return
+        say(HAS_CREDENTIALS.format(keys=", ".join(keys)))
+        if can_ask() and not self._experiment_has(keys):
+            say("send it to all members? [y/N]")
+            if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+                raise wrong_flag("the run has not begun, and its config was not sent")
+        else:
+            say("it is sent now; replace it if the members must not have it")
+
+    def _experiment_has(self, keys: list[str]) -> bool:
+        """Whether the current job has this script's values under these keys."""
+        job = call(self._target, "job.show")["job"] or {}
+        sent = job.get("experiment", {}).get("config", {})
+        return all(sent.get(key) == self._declared.values[key] for key in keys)
+
+    def _after_error(self, error: ControlError) -> Location:
+        """Handle a failed call of the daemon. After a timeout, return a location that makes the
+        script wait. Otherwise raise NotRunning or Refused.
+        """
+        if error.exit_code == UNREACHABLE:
+            raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
+        if error.exit_code == TIMED_OUT:
+            return Location(str(error))
+        if is_unknown_method(error):
+            raise Refused(OLD_FOR_FRESH if self._is_plain else OLD_DAEMON)
+        raise Refused(str(error))
+
+    def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
+        """Ask the daemon to fetch the final model of a run that has ended. There are two cases. If
+        the job is at a run of this experiment that the script has not reached yet, the script's run
+        may have ended without this peer. If the run has finished here, its final model was lost.
+        Raises Refused."""
+        is_behind = answer["run"] and answer["run"] not in _history.attached
+        is_wanted = is_behind or answer["is_finished"]
+        if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:
+            return
+        max_bytes = BYTES_PER_VALUE * dimension([*hello.parameters, *hello.buffers])
+        # A large model may take long on a slow connection.
+        long_timeout_target = self._target._replace(timeout_s=MAX_TIMEOUT_S)
+        try:
+            call(
+                long_timeout_target,
+                "script.fetch_model",
+                {"name": self._name, "max_bytes": max_bytes},
+            )
+        except ControlError as error:
+            self._after_error(error)  # raises, except after a timeout
+        self._fetched_at = time.monotonic()

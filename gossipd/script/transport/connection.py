@@ -1,0 +1,156 @@
+"""Keeps a script's connection to its learner, which may be lost and made again.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. An
+*attachment* is one connection with its shared memory. It begins with the learner's *welcome*
+message.
+
+Rules kept here:
+- if the script has several processes (`gossipd.script.processes.ranks`), only the first process is
+  connected. When all processes wait for a message, the first process broadcasts that message;
+- sending never fails: a closed connection is noticed by `receive`;
+- a script that its daemon has started ends with that daemon.
+
+A *turn* is the script's local training in one round. A *private* script trains with differential
+privacy.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from gossipd.script.processes import preemption
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import ChannelClosed, JsonChannel, Message, NotRunning
+from gossipd.script.terminal import Waiting, say
+from gossipd.script.transport.handshake import Welcome
+from gossipd.script.transport.segments import Segments
+
+# The time between two reports of progress, and between a private script's attempts to attach.
+REPORT_INTERVAL_S = 1.0
+# A script that has waited this long for the learner says why, and then asks every ASK_S.
+QUIET_S = 8.0
+ASK_S = 2.0
+SEE_STATUS = "the daemon does not say for what; see: gossipctl status"
+# Set by a daemon for the script that it started.
+SUPERVISED = "GOSSIPD_SUPERVISED"
+
+
+@dataclass(frozen=True)
+class Attachment:
+    """One connection to the learner.
+
+    - `welcome`: the learner's first message;
+    - `channel`: the socket for further messages. None in all processes but the first;
+    - `segments`: the shared memory with the model. None in all processes but the first;
+    - `why_waiting`: a function that asks the daemon why the learner sends nothing.
+    """
+
+    welcome: Welcome
+    channel: JsonChannel | None = None
+    segments: Segments | None = None
+    why_waiting: Callable[[], str] = lambda: SEE_STATUS
+
+
+class Connection:
+    """The current attachment of a script, if it has one."""
+
+    def __init__(self, attach: Callable[[], Attachment] | None, ranks: Ranks) -> None:
+        """`attach` connects to the learner, and raises NotRunning if there is no daemon. It is None
+        for a script that trains alone.
+        """
+        self.attach = attach
+        self.attachment: Attachment | None = None
+        self._ranks = ranks
+        self._last_sent_at = time.monotonic()
+        self._has_reported_absence = False
+
+    def attach_again(self, *, waits: bool) -> Attachment | None:
+        """Connect again, and return the new attachment. Raises Refused.
+
+        If no daemon runs, return None, or keep trying if `waits` is true. A private script waits,
+        because the daemon has to count each of its steps.
+        """
+        assert self.attach is not None
+        while True:
+            try:
+                attachment = self.attach()
+            except NotRunning as error:
+                self._report_absence(error, waits=waits)
+                if not waits:
+                    return None
+                time.sleep(REPORT_INTERVAL_S)
+            else:
+                self._has_reported_absence = False
+                return attachment
+
+    def _report_absence(self, error: NotRunning, *, waits: bool) -> None:
+        if SUPERVISED in os.environ:
+            raise SystemExit("gossipd: the daemon that started this script has ended") from None
+        if self._has_reported_absence:
+            return
+        self._has_reported_absence = True
+        if waits:
+            say(f"{error}. This private script waits for the daemon")
+        else:
+            say(
+                f"{error}. Training continues alone. When the daemon is back, the network's"
+                " model replaces what was learnt alone"
+            )
+
+    def drop(self) -> None:
+        """End the current attachment."""
+        if self._channel is not None:
+            self._channel.close()
+        self.attachment = None
+
+    def receive(self, *, wait: bool, together: bool = False) -> Message | None:
+        """Return the learner's next message. With `wait`, all processes call this and get the
+        message. Without it, the result is None if nothing has arrived."""
+        message = None
+        if (channel := self._channel) is not None:
+            try:
+                message = preemption.receive(channel, QUIET_S if wait else 0.0)
+                if message is None and wait:
+                    message = self._wait_and_explain(channel)
+                elif message is None and together and preemption.is_preempted():
+                    message = {"kind": "finish", "reason": preemption.REASON}
+            except ChannelClosed:
+                message = {"kind": "closed"}
+        # All processes are here if they wait, or have agreed to look `together`.
+        return self._ranks.share(message) if wait or together else message
+
+    def _wait_and_explain(self, channel: JsonChannel) -> Message:
+        """Wait for the next message, and print each new reason for the wait. Raises
+        ChannelClosed."""
+        assert self.attachment is not None
+        waiting = Waiting()
+        while True:
+            waiting.note(self.attachment.why_waiting())
+            if (message := preemption.receive(channel, ASK_S)) is not None:
+                return message
+
+    def send(self, kind: str, **fields: Any) -> None:
+        """Send the learner a message."""
+        # A script that a scheduler has stopped will be started again. So it must not tell the
+        # learner that its training has ended (`gossipd.script.processes.preemption`).
+        if fields.get("ends") and preemption.is_preempted():
+            return
+        self._last_sent_at = time.monotonic()
+        if self._channel is not None:
+            with contextlib.suppress(ChannelClosed):
+                self._channel.send(kind, **fields)
+
+    def send_progress(self, steps: int) -> None:
+        """Tell the learner how many steps of the turn are done, at most once in
+        REPORT_INTERVAL_S."""
+        if time.monotonic() - self._last_sent_at > REPORT_INTERVAL_S:
+            self.send("step", steps=steps)
+
+    @property
+    def _channel(self) -> JsonChannel | None:
+        return self.attachment.channel if self.attachment is not None else None

@@ -1,0 +1,233 @@
+"""Defines the first two messages between a training script and its learner: the script's *hello*,
+and the learner's *welcome*. The *learner* is the daemon's process that mixes the script's weights
+with those of other peers.
+
+The two ends may come from different releases. So a key that the reader does not know is ignored,
+and a missing key gives the field's default. Only this module knows the keys of these messages.
+
+A *turn* is the script's local training in one round. A *run* is one training of a job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import MISSING, dataclass, field, fields
+from typing import Any
+
+from gossipd.script.model.tensors import Shapes, StateExtras
+from gossipd.script.protocol import VERSION, Message
+
+Properties = dict[str, tuple[str, ...]]
+"""What must be equal at all peers besides the tensors' shapes: lists of strings, by name."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Hello:
+    """A script's description of itself. A field is None if the script's copy of gossipd is too old
+    to send it.
+    """
+
+    version: int = VERSION
+    pid: int = 0
+    # The number of the script's processes in torch.distributed.
+    processes: int = 1
+    run: str = ""
+    """The id of the run that the daemon has named; '' for whichever is current."""
+    # Whether the daemon has said that this run has ended already.
+    is_run_finished: bool = False
+
+    # The names and shapes of the exchanged parameters, in the order of the shared vector.
+    parameters: Shapes
+    buffers: Shapes = field(default_factory=list)
+    # What an exported model needs besides the exchanged tensors (`gossipd.script.model.tensors`).
+    state_extras: StateExtras = field(default_factory=dict)
+    properties: Properties = field(default_factory=dict)
+    """From `attach(agree=…)` and from samples of the frozen weights (`agreement`)."""
+    optional_properties: Properties = field(default_factory=dict)
+    """Properties that are compared only with peers that have them too
+    (`gossipd.script.model.meaning`).
+    """
+    frozen_hashes: tuple[str, ...] = ()
+    """The hash of each frozen tensor (`gossipd.script.model.frozen`)."""
+    has_grown: bool = False
+    """Whether the script trains more layers than when it attached first."""
+    # Whether the layers that were added last are known to be untrained on the owner's records.
+    are_new_layers_untrained: bool = False
+    has_stepped: bool | None = None
+    """Whether the weights were trained on the owner's records."""
+
+    samples: int = 1
+    """The size of the training set; 1 if it is unknown."""
+    batch_size: int = 0
+    """The records of one step, in all processes together; 0 if that is unknown."""
+    sampling_rate: float = 0.0
+    """In a private script, the probability that a record is in a step; else 0."""
+    # Whether the script has a function `evaluate`.
+    evaluates: bool = False
+    counts_optimizer_steps: bool | None = None
+    """False if the script counts the calls of `peer.step`."""
+    follows_clock: bool | None = None
+    """Whether the script can end a turn after a given time."""
+    why_uncorrected: str | None = None
+    """Why `scaffold` cannot correct the script's gradients; '' if it can."""
+    # Whether the script understands `Welcome.segment_names`.
+    reads_segment_names: bool = False
+    follows_plans: bool = False
+    """Whether the script can take turns of several rounds, with a delay that changes."""
+    # Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs.
+    has_nesterov_momentum: bool = False
+    optimizer: dict[str, str] = field(default_factory=dict)
+    """The settings of its optimizers, by name."""
+
+    @classmethod
+    def from_message(cls, message: Message) -> Hello:
+        """Raises ValueError, which names the key that is missing or malformed."""
+        return cls(**_read(cls, _HELLO_KEYS, message))
+
+    def to_message(self) -> Message:
+        """Return the fields under their keys on the wire."""
+        return _write(self, _HELLO_KEYS)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Welcome:
+    """The learner's answer to a script that it accepts. It comes with the shared memory."""
+
+    pid: int = 0
+    part: int
+    """If the peers split one data set among them: the index of this peer's part, from 0."""
+    # The number of those parts.
+    parts: int
+    # Whether buffers, such as BatchNorm's statistics, are exchanged too.
+    exchanges_buffers: bool
+    needs_initial_weights: bool
+    """Whether the script has to write its weights first, and then send `ready`."""
+    segment_names: tuple[str, ...] = ()
+    """The names of the blocks of shared memory, in the order of their file descriptors
+    (`gossipd.script.transport.segments`). Older daemons send no names.
+    """
+    has_guard: bool = False
+    """Whether the learner checks each turn for harm. It then needs the `sizes` of each turn, and
+    may send `undo` (`gossipd.script.protocol`).
+    """
+    # Whether the job's algorithm is SCAFFOLD, which adds a correction to the gradients.
+    corrects_gradients: bool = False
+    has_secure_aggregation: bool = False
+    run: str = ""
+    """The id of the run."""
+    is_from_neighbour: bool = False
+    """Whether the run has ended without this peer, so that its model is a neighbour's."""
+    optimizer: dict[str, str] = field(default_factory=dict)
+    """The optimizer settings from the hello with which this peer has begun the run."""
+
+    # The remaining fields announce features that older daemons lack.
+    continues_after_end: bool = False
+    """Whether the daemon goes on mixing the model of a script that has ended."""
+    # Whether the script may attach again with layers that it has unfrozen.
+    accepts_new_layers: bool = False
+    accepts_folder: bool = False
+    """Whether the learner accepts the message `folder`, which says how a library saves the
+    model.
+    """
+    compares_properties: bool = False
+    compares_optional_properties: bool = False
+
+    @classmethod
+    def from_message(cls, message: Message) -> Welcome:
+        """Raises ValueError, which names the key that is missing or malformed."""
+        return cls(**_read(cls, _WELCOME_KEYS, message))
+
+    def to_message(self) -> Message:
+        """Return the fields under their keys on the wire."""
+        return _write(self, _WELCOME_KEYS)
+
+
+def to_properties(lists: Mapping[str, Sequence[Any]]) -> Properties:
+    """Convert properties that were decoded from JSON."""
+    return {str(name): _to_strings(values) for name, values in lists.items()}
+
+
+def _to_strings(values: Sequence[Any]) -> tuple[str, ...]:
+    return tuple(map(str, values))
+
+
+def _to_texts(table: Mapping[str, Any]) -> dict[str, str]:
+    return {str(name): str(value) for name, value in table.items()}
+
+
+def _to_shapes(pairs: Sequence[Any]) -> Shapes:
+    return [(str(name), tuple(map(int, shape))) for name, shape in pairs]
+
+
+# For each key on the wire: its field, and the function that converts its JSON value.
+_Keys = Mapping[str, tuple[str, Callable[[Any], Any]]]
+_HELLO_KEYS: _Keys = {
+    "version": ("version", int),
+    "pid": ("pid", int),
+    "processes": ("processes", int),
+    "run": ("run", str),
+    "run_finished": ("is_run_finished", bool),
+    "parameters": ("parameters", _to_shapes),
+    "buffers": ("buffers", _to_shapes),
+    "rest": ("state_extras", dict),
+    "facts": ("properties", to_properties),
+    "meaning": ("optional_properties", to_properties),
+    "frozen": ("frozen_hashes", _to_strings),
+    "grown": ("has_grown", bool),
+    "untrained": ("are_new_layers_untrained", bool),
+    "stepped": ("has_stepped", bool),
+    "samples": ("samples", int),
+    "batch_size": ("batch_size", int),
+    "rate": ("sampling_rate", float),
+    "evaluates": ("evaluates", bool),
+    "real_steps": ("counts_optimizer_steps", bool),
+    "by_clock": ("follows_clock", bool),
+    "uncorrected": ("why_uncorrected", str),
+    "named_segments": ("reads_segment_names", bool),
+    "plans": ("follows_plans", bool),
+    "nesterov": ("has_nesterov_momentum", bool),
+    "optimizer": ("optimizer", _to_texts),
+}
+_WELCOME_KEYS: _Keys = {
+    "pid": ("pid", int),
+    "part": ("part", int),
+    "parts": ("parts", int),
+    "buffers": ("exchanges_buffers", bool),
+    "starts": ("needs_initial_weights", bool),
+    "segment_names": ("segment_names", _to_strings),
+    "guards": ("has_guard", bool),
+    "corrects": ("corrects_gradients", bool),
+    "joint": ("has_secure_aggregation", bool),
+    "run": ("run", str),
+    "optimizer": ("optimizer", _to_texts),
+    "missed": ("is_from_neighbour", bool),
+    "ends": ("continues_after_end", bool),
+    "grows": ("accepts_new_layers", bool),
+    "folders": ("accepts_folder", bool),
+    "compares": ("compares_properties", bool),
+    "meanings": ("compares_optional_properties", bool),
+}
+
+
+def _read(record_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
+    """Return the constructor's arguments for a `Hello` or a `Welcome`, by field name."""
+    required = {
+        definition.name
+        for definition in fields(record_type)
+        if definition.default is MISSING and definition.default_factory is MISSING
+    }
+    arguments = {}
+    for key, (name, convert) in keys.items():
+        if key in message:
+            try:
+                arguments[name] = convert(message[key])
+            except (AttributeError, OverflowError, TypeError, ValueError):
+                raise ValueError(f"{key!r} cannot be {message[key]!r:.80}") from None
+        elif name in required:
+            raise ValueError(f"{key!r} is missing")
+    return arguments
+
+
+def _write(record: Hello | Welcome, keys: _Keys) -> Message:
+    values = {key: getattr(record, name) for key, (name, _) in keys.items()}
+    return {key: value for key, value in values.items() if value is not None}

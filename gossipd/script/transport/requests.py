@@ -1,0 +1,176 @@
+"""Defines the learner's messages to a script as dataclasses.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. `gossipd.script.protocol` describes the order of
+the messages.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+
+from gossipd.script.model.tensors import Ranges
+from gossipd.script.protocol import Message
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Turn:
+    """Train one turn. Older daemons leave out the fields that have a default.
+
+    - `round`: the round with which the turn begins, from 1;
+    - `rounds`: the number of rounds in the whole run;
+    - `steps`: the optimizer steps in one round;
+    - `delay`: the steps that the script takes after this turn before it loads the mixed model;
+    - `span`: the number of rounds in this turn, if gossipd plans the exchanges for a slow
+      connection; 0 for an ordinary turn of one round;
+    - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
+    - `clip`: with differential privacy, the clipping norm; else 0;
+    - `mu`: if above 0, first blend the mixed model's last move into the optimizer's momentum, with
+      this weight (the algorithm `qg-dsgdm`, `gossipd.script.optimization.momentum`);
+    - `discards`: true if the last turn was undone, so the optimizer's momentum must be dropped;
+    - `seconds`: if above 0, train for this time instead of `steps`
+      (`gossipd.script.optimization.by_clock`);
+    - `share`: in such a timed turn, the factor for the learning rate, if it can be applied;
+    - `judges`: true if the script must check its steps for harm (`gossipd.script.guard.outliers`);
+    - `norm`: the norm of the model's parameters, for that check;
+    - `corrected`: true if shared memory has a correction for the gradients
+      (`gossipd.script.correction.gradients`).
+    """
+
+    round: int
+    rounds: int
+    steps: int
+    delay: int
+    span: int = 0
+    noise: float = 0.0
+    clip: float = 0.0
+    mu: float = 0.0
+    discards: bool = False
+    seconds: float = 0.0
+    share: float = 1.0
+    judges: bool = False
+    norm: float = 0.0
+    corrected: bool = False
+    factor: float = 1.0  # multiplies the corrected steps (`gossipd.script.correction.step_scale`)
+
+    @property
+    def last_round(self) -> int:
+        """The round with which the turn ends."""
+        return self.round + max(1, self.span) - 1
+
+    @property
+    def total_steps(self) -> int:
+        """The steps of all its rounds."""
+        return self.steps * max(1, self.span)
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
+
+    The fields matter only after a turn with both `seconds` and `mu`. In timed turns, peers take
+    different numbers of steps, so the learner scales each peer's change of the weights. But the
+    part of that change which the momentum m has caused must stay equal at all peers.
+    - `carry`: to ensure that, the weights first move by −carry · m · (the sum of the turn's
+      learning rates);
+    - `counts`: the factor by which the learner scales the change.
+    """
+
+    carry: float = 0.0
+    counts: float = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Undo:
+    """Undo the turn: the learner does not use its result."""
+
+
+@dataclass(frozen=True, slots=True)
+class Evaluate:
+    """Evaluate the model."""
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """Take no step until `Resume`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resume:
+    """End a pause."""
+
+
+@dataclass(frozen=True, slots=True)
+class Say:
+    """Tell the script's owner something."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Refuse:
+    """The learner does not accept the script."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Finish:
+    """The job is finished."""
+
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class Closed:
+    """The connection has ended."""
+
+
+Request = Turn | Snapshot | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
+_TYPES: dict[str, type[Request]] = {
+    "turn": Turn,
+    "write": Snapshot,
+    "undo": Undo,
+    "evaluate": Evaluate,
+    "pause": Pause,
+    "resume": Resume,
+    "say": Say,
+    "refuse": Refuse,
+    "finish": Finish,
+    "closed": Closed,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Model:
+    """A version of the model in shared memory. `changed` has the ranges of the vector that the
+    mixing has changed. If it is None, the whole model replaces the script's model.
+    """
+
+    version: int
+    changed: Ranges | None
+    is_joint: bool | None = None  # None from a daemon before 0.7.0
+
+
+@dataclass(frozen=True, slots=True)
+class Received:
+    """A request, and the model that it needs. `request` is None for a kind of message that only a
+    later release knows."""
+
+    request: Request | None
+    model: Model | None = None
+
+
+def read_request(message: Message) -> Received:
+    """Convert a message, and ignore the keys that this release does not know."""
+    model = None
+    if "model" in message:
+        model = Model(
+            message["model"],
+            None if message["replace"] else message["changed"],
+            message.get("joint"),
+        )
+    if (request_type := _TYPES.get(message["kind"])) is None:
+        return Received(None, model)
+    names = [field.name for field in fields(request_type) if field.name in message]
+    return Received(request_type(**{name: message[name] for name in names}), model)

@@ -1,0 +1,1 @@
+"""Leads a script through its turns, and hands its weights over after each."""

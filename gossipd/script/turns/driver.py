@@ -1,0 +1,512 @@
+"""Drive a script's state machine (`gossipd.script.turns.turn_state`): feed it the learner's
+messages and the script's steps, and perform its effects.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. At its end, the script *offers* its weights. The
+*lag* is the steps that the script takes while its weights are being mixed. A *plan* makes turns
+longer, or overlaps them with the exchange, on slow connections.
+
+The state machine's `Phase` says where the script is. It is TRAINING during a turn. It is OFFERING
+until the learner asks for a `Snapshot` of the weights, or for an `Undo` of the turn. It is then
+EXCHANGING, which includes the lag, until the next `Turn` comes. Without a learner, it is DETACHED.
+ENDING, ENDED and LEFT follow its last turn.
+
+`Script` names the events that the script causes, and `Do` the effects that carry no data.
+
+The *guard* discards steps that have wrecked the model (`gossipd.script.guard.outliers`). It may
+extend a turn by a few steps to decide. These steps are *borrowed* from the next turn, which is
+shorter by as many.
+
+`gossipd.script.turns.step_counter` decides when a turn is over, `gossipd.script.turns.local_steps`
+reports on its steps, and `gossipd.script.turns.handover` moves the weights.
+
+Rules kept here:
+- between exchanges, a step only updates counters and polls for messages;
+- if the script has several processes (`gossipd.script.processes.ranks`), they read messages only
+  where all of them wait, so that they stay synchronized;
+- a script that has lost its learner trains on, and tries to attach again after each turn;
+- a *private* script (with differential privacy) takes only the steps of its turns, because the
+  daemon has counted only these in the privacy budget. So it has no lag, and waits for a learner
+  that it has lost.
+"""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Callable
+from dataclasses import asdict
+from typing import Protocol, assert_never
+
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.hooks.private_steps import PrivateTraining
+from gossipd.script.metrics.evaluations import Evaluations
+from gossipd.script.processes.preemption import is_preempted
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import Message, Refused, RunRefused
+from gossipd.script.runs.end_warnings import EndWarnings
+from gossipd.script.terminal import say
+from gossipd.script.transport.connection import Attachment, Connection
+from gossipd.script.transport.requests import (
+    Evaluate,
+    Finish,
+    Received,
+    Refuse,
+    Say,
+    Snapshot,
+    Turn,
+    Undo,
+    read_request,
+)
+from gossipd.script.turns.handover import Handover
+from gossipd.script.turns.local_steps import LocalSteps
+from gossipd.script.turns.turn_state import (
+    Apply,
+    Do,
+    Effect,
+    Event,
+    Phase,
+    Script,
+    State,
+    TurnDone,
+    handle,
+)
+
+# The minimum time between two polls for messages. Each costs several microseconds.
+POLL_S = 0.001
+
+
+class ScriptPeer(Protocol):
+    """The attributes of `gossipd.Peer` that `Turns` sets from the learner's messages."""
+
+    finished: bool
+    reason: str
+    round: int
+    rounds: int
+    round_s: float  # the duration of a round; 0 if rounds have a fixed number of steps
+    steps: int  # the length of the whole run
+    part: int  # which of the `parts` of a shared data set this peer trains on
+    parts: int
+
+
+class Turns:
+    """Answers the learner for one peer."""
+
+    def __init__(
+        self,
+        peer: ScriptPeer,
+        connection: Connection,
+        *,
+        handover: Handover,
+        evaluations: Evaluations,
+        ranks: Ranks,
+        optimizers: Optimizers | None,
+        privately: PrivateTraining | None,
+        end_warnings: EndWarnings,
+        on_left: Callable[[], None],
+    ) -> None:
+        """`connection` leads to the learner; an *attachment* is one session on it. `ranks` stands
+        for the script's processes. `on_left` is called when the job is finished, or the script has
+        left it for good.
+        """
+        # Collects the turn's losses, metrics and times, which the learner gets with the offer.
+        self.local = LocalSteps(handover, optimizers, ranks)
+        # The counters of the current turn: `taken` has the steps since the last offer, `per_turn`
+        # is the turn's planned length, and `per_round` is the length of one round.
+        self.steps = self.local.steps
+        self._state = State()
+        self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
+        self._connection = connection
+        self._handover = handover
+        self._evaluations = evaluations
+        self._ranks = ranks
+        # None unless the script trains with differential privacy.
+        self._privately = privately
+        self._end_warnings = end_warnings
+        self._on_left = on_left
+        # Whether a plan makes the current turn differ from a plain round.
+        self._is_planned_turn = False
+        self._is_shared_joint: bool | None = False  # as the learner has said last
+        self._shows_shared_model = False  # during an evaluation that leaves out the lag
+        self._dropped_steps = 0  # those of this turn that a replaced model has undone
+        self._last_steps_done = 0
+        self._polled_at = time.monotonic()
+
+    # What the script does.
+
+    def connect(self, attachment: Attachment) -> None:
+        """Begin with the learner's first turn."""
+        welcome = attachment.welcome
+        self._connection.attachment = attachment
+        self._peer.part = welcome.part
+        self._peer.parts = welcome.parts
+        self._handover.on_attached(attachment)
+        # The learner has no model yet, so it starts from this script's weights.
+        if welcome.needs_initial_weights:
+            self._handover.write_first(attachment)
+            self._connection.send("ready")
+        self.local.forget_steps()
+        self._handle(Script.ATTACHED)
+        self._wait_for_learner()
+
+    def after_step(self) -> None:
+        """Answer the learner, and offer the weights at the end of a turn."""
+        self.local.after_step()
+        # Block if the script may take no further step, for example because its lag is used up.
+        # Otherwise only handle the messages that have arrived.
+        if self._state.must_wait(self.steps.taken):
+            self._wait_for_learner()
+        else:
+            self._poll()
+            self._poll_between_rounds()
+        is_done = self.has_done_turn()
+        if self._is_attached:
+            self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
+        # The guard needs further steps to decide on a suspicion, so the turn goes on.
+        if is_done and self._handover.guard.is_waiting:
+            self.steps.is_extended = True
+        elif is_done:
+            self._offer()
+            # If the extension has borrowed all steps of the next turn, that turn is done at once.
+            while self.steps.borrowed and self.has_done_turn():
+                self._offer()
+        self._update_peer_round()
+        # Once in each turn, this event starts the check for newly unfrozen layers.
+        self._handle(Script.STEPPED)
+
+    def end_turn(self, samples: int) -> None:
+        """Offer a whole turn that was trained in one call on `samples` records, and wait for the
+        next turn.
+        """
+        self.steps.taken = self.steps.per_turn
+        self._handle(Script.WAITS)  # sets the lag to 0, so `_offer` blocks until the next turn
+        self._handover.after_turn()
+        self._offer(samples=samples)
+
+    def wait(self) -> None:
+        """End the training, and answer the learner until the job is finished."""
+        if self.end_training():
+            while self._wait_for_turn():  # a new learner does not know of the end
+                self._offer(ends=True)
+
+    def end_training(self, *, leaves: bool = False) -> bool:
+        """Offer the last steps, and tell the learner that the script trains no further. Returns
+        False if the job is finished, or if no daemon goes on mixing the model. `leaves` is true if
+        the script closes its connection next.
+        """
+        if not self._is_attached:
+            return False
+        if not self._attachment.welcome.continues_after_end:
+            say(
+                f"this script has ended in round {self._peer.round} of {self._peer.rounds}. The"
+                " daemon is older than the script's gossipd, and waits for another script:"
+                " upgrade it"
+            )
+            self.close()
+            return False
+        # At its exit, a process cannot rely on the other processes. So a script of several
+        # processes cannot load the mixed model that the next turn would need.
+        is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
+        skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
+        # The steps of a lag belong to the next turn, so that turn is needed to offer them.
+        if not skips_last_turn and not self._wait_for_turn():
+            return False
+        self.local.conclude()
+        # A script that a scheduler stops has not really ended, so it gets no such message.
+        if not is_preempted(waits=True):
+            say(
+                f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
+                " model is mixed until the other scripts have ended as well"
+            )
+        if skips_last_turn:
+            self._connection.send("left", ends=True)
+        else:
+            self._offer(ends=True)
+        return True
+
+    def close(self) -> None:
+        """Leave the learner, and do not attach again."""
+        self._connection.attach = None
+        self._handle(Script.LEAVES)
+
+    # What the script asks.
+
+    @property
+    def weights_version(self) -> tuple[int, int]:
+        """Changes whenever the network or the guard changes the script's weights."""
+        return self._state.model_version, self._handover.guard.changes
+
+    @property
+    def is_joint(self) -> bool | None:
+        """See `Peer.is_joint`; None if the daemon is too old to tell."""
+        has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
+        return False if has_own_steps else self._is_shared_joint
+
+    def has_done_turn(self) -> bool:
+        """Check whether the turn's steps are done. Steps that a GradScaler has skipped do not
+        count.
+        """
+        has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
+        return has_turn and self.steps.is_turn_complete()
+
+    @property
+    def steps_done(self) -> int:
+        """The number of steps of the whole training so far. It never decreases. If turns end after
+        a fixed time, peers take different numbers of steps, so all peers report the middle of their
+        round.
+        """
+        will_attach = self._connection.attach is not None
+        has_had_turn = self._state.round > 0
+        if not will_attach and not has_had_turn:  # the script trains alone
+            return self.steps.taken
+        if self._peer.finished:
+            return self._last_steps_done
+        # A peer may have to repeat a round, but schedules must not go back.
+        self._last_steps_done = min(self._peer.steps, max(self._last_steps_done, self._position))
+        return self._last_steps_done
+
+    @property
+    def _position(self) -> int:
+        """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
+        state = self._state
+        is_turn_open = state.rounds_done < state.round
+        if self.steps.is_by_clock and is_turn_open:  # the middle of the turn; see `steps_done`
+            in_turn = (self.steps.per_turn - 1) // 2
+        else:
+            in_turn = self.steps.position_in_turn()
+        return state.rounds_done * self.steps.per_round + in_turn
+
+    @property
+    def _later_rounds(self) -> int:
+        """The number of rounds that follow the current turn's round."""
+        return self._peer.rounds - self._state.round
+
+    def _update_peer_round(self) -> None:
+        """Set `peer.round` to the round of the next step. With a plan, one turn may span several
+        rounds.
+        """
+        if self._is_planned_turn and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
+            self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
+
+    def warn_if_plan_is_longer(self, planned_steps: int) -> None:
+        """Warn at the beginning if the job ends before the `planned_steps` that the script itself
+        wants to take. This is not the plan for slow connections.
+        """
+        if planned_steps and not self._peer.finished:
+            self._end_warnings.on_attached(
+                planned_steps,
+                steps_left=self._peer.steps - self.steps_done,
+                is_by_clock=self.steps.is_by_clock,
+            )
+
+    # Events.
+
+    def _offer(self, *, ends: bool = False, samples: int = 0) -> None:
+        """Send `done`, and wait for the learner's answer. `ends` is true if the script trains no
+        further. `samples` is the new size of the training set, or 0 if the size is unchanged.
+        """
+        if self._privately is not None:
+            self._privately.check()
+        self._is_shared_joint = False
+        self._dropped_steps = 0
+        has_steps = False
+        if self._is_attached:
+            done = self.local.end_turn(self._attachment)
+            self._connection.send("done", ends=ends, samples=samples, **done)
+            has_steps = done["steps"] > 0
+        self._handle(TurnDone(has_steps, ends, self.steps.borrowed))
+        self._wait_for_learner()
+
+    def _wait_for_turn(self) -> bool:
+        """Take no step until the script has a turn. Returns False if none comes."""
+        self._handle(Script.WAITS)
+        self._wait_for_learner()
+        return self._state.phase is Phase.TRAINING
+
+    def _wait_for_learner(self) -> None:
+        """Handle the learner's messages until the script may take its next step."""
+        while self._state.must_wait(self.steps.taken):
+            self._receive(wait=True)
+
+    def _poll(self) -> None:
+        """Handle the messages that have arrived, and report the progress; at most once in POLL_S. A
+        script of several processes reads no messages here, because they would get out of step.
+        """
+        if (now := time.monotonic()) - self._polled_at <= POLL_S:
+            return
+        self._polled_at = now
+        while self._ranks.count == 1 and self._is_attached and self._receive(wait=False):
+            # The message may have paused the training. Then block until the pause ends.
+            self._wait_for_learner()
+        self._connection.send_progress(self.steps.taken)
+
+    def _poll_between_rounds(self) -> None:
+        """Within a turn of several rounds, let all processes see a pause or a scheduler's signal
+        where a round ends."""
+        steps = self.steps
+        if not 0 < steps.taken < steps.per_turn or steps.taken % steps.per_round:
+            return
+        while self._state.phase is Phase.TRAINING and self._receive(wait=False, together=True):
+            self._wait_for_learner()
+
+    def _receive(self, *, wait: bool, together: bool = False) -> bool:
+        """Handle the next message. Returns False if there is none, or it is too early for it."""
+        # This time does not count as training. `held` is a message that came too early for the
+        # state machine; it is tried again before any new message is read.
+        with self.local.times.paused():
+            if (event := self._state.held) is None:
+                if (message := self._connection.receive(wait=wait, together=together)) is None:
+                    return False
+                event = read_request(message)
+            self._handle(event)
+        return self._state.held is None
+
+    def _handle(self, event: Event) -> None:
+        """Feed one event to the state machine, and perform the effects that it returns."""
+        self._state, effects = handle(self._state, event, self.steps.taken)
+        if isinstance(event, Received) and event.model and self._state.held is None:
+            self._is_shared_joint = event.model.is_joint
+        for effect in effects:
+            self._perform(effect)
+
+    # Effects.
+
+    def _perform(self, effect: Effect) -> None:
+        match effect:
+            case Turn():
+                self._begin_turn(effect)
+            case Snapshot():
+                self.local.before_snapshot(effect)
+                has_gradient = self._handover.snapshot(self._attachment, self.steps.per_turn)
+                self._connection.send(
+                    "written", gradient=has_gradient, optimizer=self._handover.optimizer_kind
+                )
+            case Apply(changed, keeps_steps):
+                # `changed` has the ranges of the vector that the mixing has changed. None means
+                # that the whole model is replaced.
+                if changed is None:
+                    self.local.forget_model()
+                    self._dropped_steps = self.steps.taken
+                self._handover.apply(self._attachment, changed, keeps_steps=keeps_steps)
+            case Undo():
+                self._handover.undo()
+                self._connection.send("undone")
+            case Evaluate():
+                self._connection.send("figures", **self._evaluate())
+            case Say(reason):
+                say(reason)
+            case Refuse(reason):
+                raise Refused(reason)
+            case Finish(reason):
+                self._handover.finish()
+                self._finish(reason)
+            case Do.CHECK_LAYERS:
+                self._add_unfrozen_layers()
+            case Do.DISCONNECT:
+                if self._state.phase is Phase.DETACHED:
+                    self._is_shared_joint = False
+                self._connection.drop()
+                self.local.drop_turn()
+            case Do.ATTACH:
+                self._attach_again()
+            case Do.LEAVE:
+                self._on_left()
+                self._handover.leave()
+            case _:
+                assert_never(effect)
+
+    def _evaluate(self) -> Message:
+        """Evaluate the mixed model of the round, which is the model that an export would have.
+        Steps that the script has taken during the lag are left out.
+        """
+        if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
+            return self._evaluations.answer_together()
+        with self._handover.showing_shared_model(self._attachment):
+            self._shows_shared_model = True
+            try:
+                return self._evaluations.answer_together()
+            finally:
+                self._shows_shared_model = False
+
+    def _begin_turn(self, turn: Turn) -> None:
+        """Begin a turn. If the script is private and the job is not, leave the job and raise
+        Refused.
+        """
+        self._peer.round = turn.round
+        self._peer.rounds = turn.rounds
+        self._peer.round_s = turn.seconds
+        self._peer.steps = turn.rounds * turn.steps
+        # `turn.steps` is the number of steps in one round. `turn.span` is the number of rounds that
+        # a planned turn covers, and 0 without a plan. `turn.seconds` is set if rounds end after a
+        # fixed time.
+        has_plan = turn.span > 0 and not turn.seconds
+        # A plan matters only if the turn differs from a plain round: it is longer, it has a lag
+        # after it, or it begins with the steps of the previous lag.
+        self._is_planned_turn = has_plan and (
+            turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
+        )
+        is_last_turn = turn.last_round == turn.rounds
+        if is_last_turn and turn.rounds > 1:
+            steps_left = turn.total_steps - (self.steps.taken if has_plan else 0)
+            self._end_warnings.on_last_round(steps=steps_left, seconds=turn.seconds)
+        self.local.begin_turn(self._attachment, turn)
+        self._update_peer_round()
+        if self._privately is not None:
+            # Set the lag to 0, because daemons of release 0.1.0 give even a private script a lag.
+            self._handle(Script.WAITS)
+            try:
+                self._privately.on_turn(asdict(turn))
+            except Refused:
+                self.close()
+                raise
+
+    def _finish(self, reason: str) -> None:
+        self._last_steps_done = self.steps_done
+        self._peer.finished = True
+        self._peer.reason = reason
+        say(f"finished: {reason}")
+
+    def _add_unfrozen_layers(self) -> None:
+        """After an exchange: if the script trains more layers by now, attach again with them."""
+        if not self._handover.has_grown():
+            return
+        if not self._attachment.welcome.accepts_new_layers:
+            say("this daemon is too old to exchange layers that are unfrozen later; upgrade it")
+            return
+        say(
+            f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"
+        )
+        # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
+        # during the lag. Count them as borrowed, or they would be taken twice.
+        overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
+        self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
+        if self._is_attached:
+            self.steps.borrowed = overlap_steps
+            self._update_peer_round()
+
+    def _attach_again(self) -> None:
+        """Try to attach. If no daemon answers, train alone until the next attempt."""
+        try:
+            attachment = self._connection.attach_again(waits=self._privately is not None)
+            if attachment is not None:
+                self.connect(attachment)
+            else:
+                self.local.forget_steps()
+                self.steps.start_clock(self._peer.round_s)
+        # Raise, because otherwise the script would leave its loop and save an incomplete model as
+        # the result.
+        except RunRefused:
+            self.close()
+            raise
+        except Refused as error:  # another job, which this script does not fit
+            self._finish(str(error))
+            self.close()
+
+    @property
+    def _is_attached(self) -> bool:
+        return self._connection.attachment is not None
+
+    @property
+    def _attachment(self) -> Attachment:
+        assert self._connection.attachment is not None
+        return self._connection.attachment

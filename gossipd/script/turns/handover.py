@@ -1,0 +1,372 @@
+"""Moves weights between a script and its learner: `snapshot` writes the script's weights to shared
+memory, and `apply` loads the mixed ones.
+
+Terms:
+- the *learner* is the daemon's process that mixes the script's weights with those of other peers;
+- an *attachment* is the connection to the learner, with the shared memory. The blocks of that
+  memory are called *segments* (`gossipd.script.transport.segments`);
+- a *turn* is the script's local training in one round;
+- the *lag* is the steps that the script takes while its weights are being mixed;
+- the *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`);
+- the *correction* is the term that the algorithm SCAFFOLD adds to each gradient
+  (`gossipd.script.correction.gradients`).
+
+The segment `model` holds the weights, `sent` a copy of them from before the mixing, `gradient` the
+turn's mean gradient, and `correction` the correction. If the script has several processes, only the
+first has the segments; in the others, `attachment.segments` is None. `attachment.welcome` is the
+learner's first message, and says which features the job uses.
+
+A turn calls `take_correction` at its start, `after_step` after each step, and `are_finite` and
+`measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
+turn. `apply` loads the mixed model in one of two ways:
+- without a lag, the script has waited, and the mixed model replaces its weights;
+- with a lag, the script has trained on. It adds `model` − `sent` to its weights, which keeps these
+  steps. The segment `sent` is used only from the first call of `expect_lag` on.
+
+This also warns of a script's mistakes: steps that change no weight, weights that change without a
+step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
+`gossipd.script.model.unshared` finds tensors that are trained and not exchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any
+
+from gossipd.script.correction.gradients import GradientCorrection, WholeTurnCorrection
+from gossipd.script.guard.outliers import ScriptGuard
+from gossipd.script.guard.recovery import Recovery
+from gossipd.script.hooks.optimizers import Optimizers, weights_in
+from gossipd.script.model.tensors import Ranges, Weights
+from gossipd.script.model.unfreezing import TrainedModel
+from gossipd.script.model.unshared import UnsharedWatcher
+from gossipd.script.optimization.slow_weights import make_equal, moving_along
+from gossipd.script.processes.ranks import Ranks
+from gossipd.script.protocol import Message
+from gossipd.script.terminal import say
+from gossipd.script.transport.connection import Attachment
+
+if TYPE_CHECKING:
+    import torch
+
+# While no optimizer step is counted, the weights are checked once in this many calls of
+# `peer.step`. Each check waits for the device.
+IDLE_CALLS = 20
+# `has_undone_mixing` ignores a mixing that has moved the weights by less than this fraction of the
+# largest weight, about a thousand roundings of float32. In a model that has converged, an ordinary
+# step can undo such a small mixing by chance.
+MIN_MIXED_SHARE = 1e-4
+
+
+class Handover:
+    """Writes what a script trains for the learner, and takes in the learner's model."""
+
+    def __init__(
+        self,
+        trained: TrainedModel,
+        optimizers: Optimizers | None,
+        ranks: Ranks,
+        correction: WholeTurnCorrection | None = None,
+    ) -> None:
+        """`trained` is the exchanged part of the script's model, and `ranks` are the script's
+        processes. `correction` is given only by a script that makes a new optimizer in each turn.
+        """
+        # Measures and restores the weights and the optimizers' state for the guard.
+        self._recovery = Recovery(trained, optimizers, ranks)
+        self.guard = ScriptGuard(trained, self._recovery, ranks)
+        self._trained = trained
+        self._optimizers = optimizers
+        # By name: the id of each parameter that an optimizer had at the last `_check_replaced`.
+        self._optimized_ids: dict[str, int] = {}
+        # A few values of the weights at the last check of `check_idling`.
+        self._idle_sample: list[float] | None = None
+        self._has_warned_of_idling = False
+        # A few values of the weights before and after the last mixing, until the next step has
+        # been checked with them (`_check_optimizer`).
+        self._mixing_samples: tuple[list[float], list[float]] | None = None
+        self._has_ever_moved = False  # whether the script's steps have changed the weights yet
+        # The watcher exists only in the first process, and only while the script trains.
+        self._unshared_watcher: UnsharedWatcher | None = None
+        self._ranks = ranks
+        # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
+        self._correction: GradientCorrection | WholeTurnCorrection | None = correction
+        # Whether any turn has had a lag. Until then, the segment `sent` takes no memory.
+        self._has_lag = False
+        self._check_replaced()
+
+    @property
+    def _weights(self) -> Weights:
+        return self._trained.weights
+
+    def exchanged(self) -> list[torch.Tensor]:
+        """Return the torch tensors that are exchanged with other peers."""
+        return self._trained.exchanged()
+
+    def writable(self) -> list[Any]:
+        """Return the exchanged parameters, to be changed in place; [] if any of them cannot be."""
+        return self._trained.writable()
+
+    def on_attached(self, attachment: Attachment) -> None:
+        """Prepare the checks that the learner's welcome message asks for."""
+        self._has_lag = False
+        if attachment.welcome.has_guard:
+            self._recovery.on_attached(attachment)
+        # A layer that the script unfreezes later is trained before it is first exchanged. Secure
+        # aggregation must hide those steps too, so the layer's earlier values are kept for a reset.
+        if attachment.welcome.has_secure_aggregation:
+            self._trained.keep_originals()
+        if (
+            self._unshared_watcher is None
+            and attachment.channel is not None
+            and self._trained.exchanged()
+        ):
+            self._unshared_watcher = UnsharedWatcher(self._trained, self._optimizers)
+
+    def after_turn(self) -> None:
+        """Note that the script has trained a whole turn in one call, as a Flower client does."""
+        self._trained.after_step()
+
+    def after_step(self) -> None:
+        """Finish the work that follows each optimizer step."""
+        # The correction has its own hook for the step's end, but that hook may run only after the
+        # weights were exchanged. So finish its work now; a second call does nothing.
+        if isinstance(self._correction, GradientCorrection):
+            self._correction.after_step()
+        self._trained.after_step()
+        self._recovery.after_step()
+        self._check_optimizer()
+
+    def measure(self, attachment: Attachment) -> Message | None:
+        """Measure how far a turn has moved the weights, if the learner judges that."""
+        return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
+
+    def forget_measurements(self) -> None:
+        """Drop the cached distance, because the script may have changed its weights since its last
+        step.
+        """
+        self._recovery.forget_change()
+
+    def undo(self) -> None:
+        """Undo a turn that the learner has rejected. `apply` has replaced the weights already, so
+        this restores the optimizers and the tensors that are not exchanged.
+        """
+        self._recovery.undo()
+
+    def has_grown(self) -> bool:
+        """Whether the script trains more layers than before."""
+        has_grown = self._trained.has_grown()
+        if has_grown:
+            self._mixing_samples = None
+        return has_grown
+
+    def are_finite(self, attachment: Attachment) -> bool:
+        """Check whether all values to be written are finite. All processes call this."""
+        return self._recovery.are_finite(attachment)
+
+    def write_first(self, attachment: Attachment) -> None:
+        """Write the weights from which the run starts."""
+        model = attachment.segments.model if attachment.segments else None
+        self._weights.write(model, buffers=attachment.welcome.exchanges_buffers)
+
+    def snapshot(self, attachment: Attachment, steps: int) -> bool:
+        """Write the weights to shared memory after a turn of `steps` steps. Also write the turn's
+        mean gradient if the learner wants it, and return whether a gradient was written.
+        """
+        self._write_weights(attachment, steps)
+        if not attachment.welcome.corrects_gradients or self._correction is None:
+            return False
+        segments = attachment.segments
+        return self._correction.write_mean(segments.gradient if segments else None)
+
+    def _write_weights(self, attachment: Attachment, steps: int) -> None:
+        segments = attachment.segments
+        buffers = attachment.welcome.exchanges_buffers
+        self._check_replaced()
+        has_moved = self._weights.write(segments.model if segments else None, buffers=buffers)
+        # The learner has accepted the turn, so the guard may later return to this state.
+        if attachment.welcome.has_guard:
+            self._recovery.keep(attachment)
+        if segments is None:  # only the script's first process has the shared memory
+            return
+        if self._unshared_watcher is not None:
+            self._unshared_watcher.after_turn()
+        if (sent := self._sent(attachment)) is not None:
+            sent[:] = segments.model
+        if not has_moved and not self._has_ever_moved:
+            say(
+                f"{steps} steps have changed no weight. Call peer.step() after"
+                " loss.backward() and optimizer.step(), and attach the model that they train"
+            )
+        self._has_ever_moved = self._has_ever_moved or has_moved
+
+    def expect_lag(self, attachment: Attachment) -> None:
+        """Note that from this turn on, the script may take steps between `snapshot` and `apply`.
+        The segment `sent` then keeps the weights as they were sent.
+        """
+        segments = attachment.segments
+        if not self._has_lag and segments is not None and segments.sent is not None:
+            segments.sent[:] = segments.model
+        self._has_lag = True
+
+    def _sent(self, attachment: Attachment) -> memoryview | None:
+        """Return the segment with the weights as they were sent. Returns None if no turn has had a
+        lag, or if this process has no shared memory.
+        """
+        return attachment.segments.sent if attachment.segments and self._has_lag else None
+
+    def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
+        """At the start of a turn, load its correction, if the learner corrects gradients. `is_zero`
+        is true if the learner has written no correction for this turn. The gradients are then only
+        added up.
+        """
+        if not attachment.welcome.corrects_gradients:
+            return
+        if self._correction is None:
+            if self._optimizers is None:
+                return
+            parameters = self._trained.exchanged_parameters
+            self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
+        self._correction.step_factor = step_factor
+        segments = attachment.segments
+        if segments is None:
+            self._correction.begin_turn(None)
+        elif segments.correction is None:
+            # A daemon of release 0.5.0 puts the correction into the segment `gradient`.
+            self._correction.begin_turn(None if is_zero else segments.gradient)
+        else:
+            # During a lag, the learner uses the shared memory while the script takes steps. So the
+            # sums of the turn's gradients can be kept there only without a lag.
+            in_place = None if self._has_lag else segments
+            self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
+
+    @property
+    def optimizer_kind(self) -> str:
+        """The kind of optimizer whose gradients the last snapshot has written."""
+        return "" if self._correction is None else self._correction.optimizer_kind
+
+    def end_correction(self) -> None:
+        """Drop the sum of the turn's gradients, and correct no gradient until the next turn."""
+        if self._correction is not None:
+            self._correction.end()
+
+    def apply(self, attachment: Attachment, changed: Ranges | None, *, keeps_steps: bool) -> None:
+        """Load the learner's mixed model into the script's weights.
+
+        `changed` has the ranges of the vector to load; None loads all of it. `keeps_steps` is true
+        if the script has taken steps since its snapshot. Then only the change that the mixing made
+        is added, so that those steps are kept.
+        """
+        segments = attachment.segments
+        buffers = attachment.welcome.exchanges_buffers
+        mixed = segments.model if segments is not None else None
+        sent = self._sent(attachment)
+        before = self._weights.sample()
+        # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
+        # Move these copies with the weights. After a whole new model, set them to it.
+        with moving_along(self._optimizers):
+            if keeps_steps and changed is not None:
+                self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
+            else:
+                self._weights.replace(mixed, buffers=buffers, ranges=changed)
+        if changed is None:
+            make_equal(self._optimizers)
+        if attachment.welcome.has_guard:
+            self._recovery.on_mixed(attachment)
+        if mixed is not None and sent is not None:
+            sent[:] = mixed  # later changes are relative to this model
+        self._mixing_samples = (before, self._weights.sample())
+        self._idle_sample = None
+
+    @contextmanager
+    def showing_shared_model(self, attachment: Attachment) -> Iterator[None]:
+        """Give the script the learner's model within this block. All processes call this."""
+        buffers = attachment.welcome.exchanges_buffers
+        shared = attachment.segments.model if attachment.segments else None
+        own = None if shared is None else memoryview(bytearray(shared.nbytes))
+        self._weights.write(own, buffers=buffers)
+        self._weights.replace(shared, buffers=buffers)
+        try:
+            yield
+        finally:
+            self._weights.replace(own, buffers=buffers)
+
+    def finish(self) -> None:
+        """Leave the job, which has ended. The optimizers' copies of the weights get the final
+        values.
+        """
+        make_equal(self._optimizers)
+        self.leave()
+
+    def leave(self) -> None:
+        """Print the last warnings, because the script's steps no longer reach the network."""
+        unshared = self._unshared_watcher
+        self._unshared_watcher = None
+        if unshared is not None:
+            unshared.finish()
+
+    def check_idling(self, calls: int) -> None:
+        """Warn if the weights change although the optimizer takes no step. `calls` counts the calls
+        of `peer.step` since the last optimizer step."""
+        if calls % IDLE_CALLS or self._has_warned_of_idling:
+            return
+        before = self._idle_sample
+        self._idle_sample = self._weights.sample()
+        # The first check after an optimizer step only takes a sample: the sample before it may be
+        # older than that step.
+        if calls > IDLE_CALLS and before is not None and _distance(before, self._idle_sample) > 0:
+            self._has_warned_of_idling = True
+            say(
+                "the weights change, but the optimizer that attach was given takes no step(), so"
+                " nothing is exchanged. Call attach without it: then each peer.step() counts"
+            )
+
+    def _check_replaced(self) -> None:
+        """Warn if a parameter was replaced by one that the optimizers do not have."""
+        if self._optimizers is None:
+            return
+        earlier_ids = self._optimized_ids
+        parameters = self._trained.parameters()
+        optimized = weights_in(self._optimizers.with_wrappers)
+        self._optimized_ids = {
+            name: id(weight) for name, weight in parameters.items() if id(weight) in optimized
+        }
+        for name, earlier_id in earlier_ids.items():
+            # The model has a new tensor under this name, and no optimizer has that tensor.
+            is_lost = (
+                name in parameters
+                and name not in self._optimized_ids
+                and id(parameters[name]) != earlier_id
+            )
+            if is_lost and parameters[name].requires_grad:
+                say(
+                    f"{name.partition('.')[2]} was replaced after attach. The new tensor is"
+                    " exchanged, but the optimizer still trains the old one: make a new optimizer"
+                )
+                return
+
+    def _check_optimizer(self) -> None:
+        """Warn if the optimizer has replaced the mixed weights by a copy of its own (DeepSpeed and
+        other optimizers with master weights do)."""
+        if self._mixing_samples is None:
+            return
+        (before, after) = self._mixing_samples
+        self._mixing_samples = None
+        if has_undone_mixing(before, after, self._weights.sample()):
+            say(
+                "the optimizer overwrites the weights that the network has mixed: it keeps a copy"
+                " of its own (master weights). Train without it; other peers do not help this one"
+            )
+
+
+def has_undone_mixing(before: list[float], mixed: list[float], now: list[float]) -> bool:
+    """Check whether a step has taken the weights back to where they were before the mixing."""
+    if _distance(before, mixed) <= MIN_MIXED_SHARE * max(map(abs, mixed), default=0.0):
+        return False
+    # The weights are more than ten times closer to their old values than to the mixed values.
+    return 10 * _distance(now, before) < _distance(now, mixed)
+
+
+def _distance(a: list[float], b: list[float]) -> float:
+    """Return the largest absolute difference between two samples of the weights."""
+    return max((abs(x - y) for x, y in zip(a, b, strict=True)), default=0.0)

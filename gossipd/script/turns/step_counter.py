@@ -1,0 +1,93 @@
+"""Count a script's optimizer steps, and decide when a turn has enough of them.
+
+A *turn* is the script's local training in one round. It has a fixed number of steps, or ends *by
+the clock*, after a fixed time (`gossipd.script.optimization.by_clock`). The *guard*
+(`gossipd.script.guard.outliers`) may extend a turn to see whether the model got worse. The extra
+steps are *borrowed* from the next turns, so that the run has as many steps as the script has
+planned.
+
+Example: `per_turn` is 10, and the guard extends a turn until `taken` is 13. The next turn begins
+with `borrowed` = 3, and is complete when `taken` is 7.
+"""
+
+from __future__ import annotations
+
+import math
+
+from gossipd.script.hooks.optimizers import Optimizers
+from gossipd.script.optimization.by_clock import Deadline
+from gossipd.script.processes.ranks import Ranks
+
+
+class StepCounter:
+    """The steps of the current turn."""
+
+    def __init__(self, optimizers: Optimizers | None, ranks: Ranks) -> None:
+        self.taken = 0
+        """The steps since the weights were last given to the daemon."""
+        self.per_round = 1
+        """The job's steps in a round. If turns end by the clock, learning rate schedules still
+        count this many steps for each round.
+        """
+        self.per_turn = 1
+        """The steps in a turn. On slow connections, one turn may span several rounds."""
+        self.borrowed = 0
+        """The steps that extended turns have taken from the next ones."""
+        self.is_extended = False
+        """Whether the guard has kept this turn open beyond its end."""
+        self._optimizers = optimizers
+        self._ranks = ranks
+        self._deadline: Deadline | None = None
+
+    @property
+    def is_by_clock(self) -> bool:
+        """Whether the clock ends the turn."""
+        return self._deadline is not None
+
+    def start_clock(self, seconds: float) -> None:
+        """End the turn `seconds` from now. If `seconds` is 0, end it after `per_turn` steps."""
+        self._deadline = Deadline(seconds, self._ranks) if seconds else None
+
+    def is_turn_complete(self) -> bool:
+        """Check whether the turn has enough steps. Steps that GradScaler has skipped do not count.
+        All processes of torch.distributed must call this.
+        """
+        needed = 1 if self.is_by_clock else self.per_turn - self.borrowed
+        if self.taken < needed:
+            return False
+        if self._deadline is not None and not self._deadline.is_over(self.taken):
+            return False
+        # Reading the number of skipped steps waits for the GPU, so it is done only at this point.
+        if self._optimizers is not None:
+            self.taken -= self._optimizers.take_skipped()
+        return self.taken >= needed
+
+    def position_in_turn(self) -> int:
+        """Return how many steps of the turn count as done, including the borrowed ones."""
+        if self.is_extended or self.borrowed:
+            return self.borrowed + self.taken
+        return min(self.taken, self.per_turn)
+
+    def steps_left(self, later_rounds: int, *, is_complete: bool) -> tuple[int, float]:
+        """Return the planned steps that remain in the turn and in the whole run. They are negative
+        beyond the planned end. `later_rounds` is the number of rounds after this turn, and
+        `is_complete` is the result of `is_turn_complete`.
+        """
+        if self._deadline is not None:
+            # By the clock, the remaining steps are unknown: 1 stands for "at least one".
+            in_turn = -self._deadline.steps_beyond(self.taken) if is_complete else 1
+            return in_turn, math.inf
+        in_turn = self.per_turn - self.borrowed - self.taken
+        return in_turn, in_turn + later_rounds * self.per_round
+
+    def end_turn(self) -> None:
+        """Count from 0 again, and carry the extra steps over to the next turn."""
+        if not self.is_by_clock and (self.is_extended or self.borrowed):
+            self.borrowed = max(0, self.borrowed + self.taken - self.per_turn)
+        self.is_extended = False
+        self.taken = 0
+
+    def forget_borrowed(self) -> None:
+        """Give the next turns their full length."""
+        self.borrowed = 0
+        self.is_extended = False

@@ -1,0 +1,243 @@
+"""A script's side of its rounds as a state machine: events in, effects out, and no I/O.
+
+The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
+*turn* is the script's local training in one round. The script and the learner share the model's
+memory.
+
+Theory of operation. The learner gives the script a turn. After the turn's steps, the script
+*offers* the result with the message `done`. The learner then asks for a *snapshot* of the weights,
+or for an *undo* of a harmful turn. It mixes the snapshot with the neighbours' weights. The script
+*applies* the mixed model `lag` steps after the snapshot, and waits there if the model has not
+arrived. With a lag of zero, the script waits for each exchange. The lag is longer if the job sets
+`training.delay`, or if gossipd overlaps training with the exchange on a slow connection.
+
+    DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
+                                          TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
+
+Rules kept here:
+- a mixed model that arrives early is held until the lag is over, so timing changes no result;
+- the learner may repeat an interrupted round, so its requests are answered in every phase;
+- a script that loses its learner in a turn completes that turn before it attaches again.
+
+`gossipd.script.turns.driver` reads the messages, and performs the effects.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from enum import Enum, auto
+from typing import assert_never
+
+from gossipd.script.model.tensors import Ranges
+from gossipd.script.transport.requests import (
+    Closed,
+    Evaluate,
+    Finish,
+    Pause,
+    Received,
+    Refuse,
+    Request,
+    Resume,
+    Say,
+    Snapshot,
+    Turn,
+    Undo,
+)
+
+
+class Phase(Enum):
+    """Where a script is in its round."""
+
+    DETACHED = auto()  # the script trains without a learner
+    # The script takes the steps of a turn.
+    TRAINING = auto()
+    OFFERING = auto()  # the script waits while the learner judges its turn
+    EXCHANGING = auto()  # The weights are being mixed. Steps in this phase count for the next turn.
+    ENDING = auto()  # like OFFERING, after the script's last turn
+    ENDED = auto()  # the script may exit, or wait for the final model
+    LEFT = auto()  # the script never attaches again
+
+
+@dataclass(frozen=True, slots=True)
+class State:
+    """All that a script remembers of the protocol."""
+
+    phase: Phase = Phase.DETACHED
+    round: int = 0
+    """The last round of the current turn, or 0 before the first turn. On a slow connection, one
+    turn may cover several rounds.
+    """
+    # The number of rounds whose steps are complete.
+    rounds_done: int = 0
+    lag: int = 0
+    """The steps between a snapshot and the use of its result."""
+    model_version: int = -1
+    """The version of the shared model that was applied last; −1 if none was."""
+    held: Received | None = None
+    """A message that came before the lag was over. It has to be handled again before any other."""
+    is_paused: bool = False  # true between the learner's Pause and its Resume
+    # True from the beginning of a turn until the next event STEPPED. So the check for unfrozen
+    # layers runs once in each turn.
+    is_turn_new: bool = False
+
+    def must_wait(self, steps: int) -> bool:
+        """Check whether the script must wait for a message before its next step. `steps` is the
+        number of steps since the last `done`.
+        """
+        match self.phase:
+            case Phase.OFFERING | Phase.ENDING:
+                return True
+            case Phase.EXCHANGING if steps >= self.lag:
+                return True
+            case Phase.TRAINING | Phase.EXCHANGING:
+                # A held message blocks all later messages, including the Resume. So with a held
+                # message, the script must go on until its lag is over.
+                return self.is_paused and self.held is None
+            case _:
+                return False
+
+
+class Script(Enum):
+    """The events that come from the script and carry no data."""
+
+    ATTACHED = auto()
+    STEPPED = auto()  # a step and its exchange, if any, are over
+    WAITS = auto()  # the script takes no step between this round's snapshot and the next turn
+    GREW = auto()  # the script has begun to train further layers
+    LEAVES = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class TurnDone:
+    """The script has sent `done` at the end of a turn.
+
+    - `has_steps`: false if the turn had no steps, so there is nothing to offer;
+    - `ends`: true if the script trains no further;
+    - `borrowed`: the steps that this turn has taken beyond its planned length. The next turn is
+      shorter by these steps, and so is the lag, whose steps belong to the next turn.
+    """
+
+    has_steps: bool
+    ends: bool = False
+    borrowed: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class Apply:
+    """Load the mixed model into the script.
+
+    - `changed`: the ranges of the shared vector to load, or None for the whole model;
+    - `keeps_steps`: true if the script has trained on since the snapshot. Then only the change that
+      the mixing made is added.
+    """
+
+    changed: Ranges | None
+    keeps_steps: bool = False
+
+
+class Do(Enum):
+    """The effects that carry no data."""
+
+    CHECK_LAYERS = auto()  # check whether the script has unfrozen further layers
+    DISCONNECT = auto()  # close the connection to the learner
+    ATTACH = auto()  # try to connect to a learner again
+    LEAVE = auto()  # release the script's model, because no further turn comes
+
+
+Event = Script | TurnDone | Received
+Effect = Do | Apply | Turn | Snapshot | Undo | Evaluate | Say | Refuse | Finish
+Transition = tuple[State, list[Effect]]
+
+# The phase that follows once the learner has accepted or undone a turn.
+_AFTER_VERDICT = {Phase.OFFERING: Phase.EXCHANGING, Phase.ENDING: Phase.ENDED}
+
+
+def handle(state: State, event: Event, steps: int) -> Transition:
+    """Return the next state and what to do, in order. `steps` were taken since the last `done`."""
+    if state.phase is Phase.LEFT:
+        return state, []
+    match event:
+        case Script.STEPPED:
+            if not state.is_turn_new:
+                return state, []
+            return replace(state, is_turn_new=False), [Do.CHECK_LAYERS]
+        case Script.ATTACHED:
+            # With a lag of 0 in this phase, the script waits for its first turn.
+            return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
+        case Script.WAITS:
+            # A script that has ended must block too, which it does in EXCHANGING without a lag.
+            phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
+            return replace(state, phase=phase, lag=0), []
+        case Script.GREW:
+            # The shared vector gets another layout, which needs a new connection.
+            return _detached(state), [Do.DISCONNECT, Do.ATTACH]
+        case Script.LEAVES:
+            return replace(state, phase=Phase.LEFT), [Do.DISCONNECT, Do.LEAVE]
+        case TurnDone():
+            if state.phase is Phase.DETACHED:
+                return state, [Do.ATTACH]
+            phase = Phase.ENDING if event.ends else Phase.OFFERING
+            if not event.has_steps:  # the learner has nothing to judge, so do not wait for that
+                phase = _AFTER_VERDICT[phase]
+            lag = max(0, state.lag - event.borrowed)
+            return replace(state, phase=phase, rounds_done=state.round, lag=lag), []
+        case Received():
+            return _on_message(state, event, steps)
+        case _:
+            assert_never(event)
+
+
+def _on_message(state: State, message: Received, steps: int) -> Transition:
+    """Handle a message of the learner. It may announce a model in shared memory, and may have a
+    request. A new model is loaded before the request is answered.
+    """
+    model = message.model
+    if model is None or model.version == state.model_version:
+        return _answer(state, message.request)
+    # A mixed model must wait until the lag is over. A model that replaces all weights (`changed` is
+    # None) is loaded at once.
+    is_mixed = model.changed is not None
+    is_in_lag = steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
+    if is_mixed and is_in_lag:
+        return replace(state, held=message), []
+    applied = replace(state, model_version=model.version, held=None)
+    answered, effects = _answer(applied, message.request)
+    return answered, [Apply(model.changed, keeps_steps=is_mixed and steps > 0), *effects]
+
+
+def _answer(state: State, request: Request | None) -> Transition:
+    """Return the next state and the effects for one of the learner's requests. Most requests are
+    themselves the effect.
+    """
+    match request:
+        case Turn():
+            state = replace(state, round=request.last_round, rounds_done=request.round - 1)
+            state = replace(state, phase=Phase.TRAINING, lag=request.delay, is_turn_new=True)
+            return state, [request]
+        case Snapshot() | Undo():
+            return replace(state, phase=_AFTER_VERDICT.get(state.phase, state.phase)), [request]
+        case Evaluate() | Say():
+            return state, [request]
+        case Pause() | Resume():
+            return replace(state, is_paused=isinstance(request, Pause)), []
+        case Refuse():
+            return _detached(state), [Do.DISCONNECT, request]
+        case Finish():
+            return replace(state, phase=Phase.LEFT), [request, Do.DISCONNECT, Do.LEAVE]
+        case Closed():
+            # The connection has ended. In a turn, train on, and attach again when the turn is done.
+            if state.phase is Phase.TRAINING:
+                return _detached(state), [Do.DISCONNECT]
+            return _detached(state), [Do.DISCONNECT, Do.ATTACH]
+        case None:
+            return state, []
+        case _:
+            assert_never(request)
+
+
+def _detached(state: State) -> State:
+    """Return the state after the learner is lost. The current round does not count as done, because
+    it may have to be repeated.
+    """
+    rounds_done = max(0, state.round - 1)
+    return State(round=state.round, rounds_done=rounds_done, model_version=state.model_version)
