@@ -21,6 +21,7 @@ asks the founder to correct or decide something.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
@@ -275,10 +276,14 @@ def _take_stated_units(drafts: dict[str, Draft], table: Table, *, wanted: Collec
     """Replace a column with a single unit by the `unit` of its measurements."""
     stated: dict[str, str] = {}
     replaced = set()
+    numeric = {drafted.heading for drafted in drafts.values() if drafted.column.kind == "number"}
+    following = dict(itertools.pairwise(table.columns))
     for heading, measurements, units in unit_columns(table.columns):
         unit, *other_units = units
-        is_named = bool(named_measurements(heading, list(table.columns)))  # a position is a guess
-        if is_named and measurements and is_unit(unit) and not other_units:
+        # Between two measurements, a bare "unit" may belong to either.
+        is_named = bool(named_measurements(heading, list(table.columns)))
+        is_clear = is_named or following.get(heading) not in numeric
+        if is_clear and measurements and is_unit(unit) and not other_units:
             replaced.add(heading)
             stated |= dict.fromkeys(measurements, one_line(unit))
     for name, drafted in drafts.items():

@@ -25,6 +25,8 @@ from learner.job.columns import Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
 from learner.schema import toml_value
 
+OTHER_COLUMN = "if the units belong to another column, change their heading to COLUMN_unit"
+
 
 @dataclass(frozen=True, slots=True)
 class QualifierDoubt:
@@ -35,6 +37,7 @@ class QualifierDoubt:
     rows: int
     qualified: tuple[str, ...]  # the headings of the columns that the answer changes
     unit: str = ""  # the unit that they should have; '' for a form
+    is_by_position: bool = False  # the heading of the units names no measurement
 
     @property
     def finding(self) -> str:
@@ -51,7 +54,10 @@ class QualifierDoubt:
         else:
             change = self._answer("if these were not filled in", BOXES_UNKNOWN)
         keep = self._answer("to keep them", self.cell)
-        return Message(f"{one_line(self.heading)}: {self.finding}", change, keep)
+        finding = f"{one_line(self.heading)}: {self.finding}"
+        if self.is_by_position:
+            return Message(finding, change, keep, OTHER_COLUMN)
+        return Message(finding, change, keep)
 
     def _answer(self, purpose: str, meaning: str) -> FlagAnswer:
         name = one_line(self.heading)
@@ -115,9 +121,13 @@ def _count_units(cells: Cells) -> dict[str, int]:
     units: dict[str, int] = {}
     for text, rows in sorted(cells.counts.items(), key=lambda pair: -pair[1]):
         if not is_missing(text) and not is_missing_word(text):
-            unit = spellings.setdefault(folded(text), text)
+            unit = spellings.setdefault(_unit_key(text), text)
             units[unit] = units.get(unit, 0) + rows
     return units
+
+
+def _unit_key(unit: str) -> str:
+    return folded(unit).replace("\N{GREEK SMALL LETTER MU}", "u")
 
 
 def _is_measured(cells: Cells) -> bool:
@@ -137,9 +147,10 @@ def _unit_doubts(
         # With a factor for the whole column, it is enough that the rows agree with each other.
         if number(wanted) is None and not by_column(own.factors, qualified, own):
             wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
+        is_by_position = not qualifiers.named_measurements(heading, list(cells))
         for unit, rows in units.items():
-            if folded(unit) != folded(wanted):
-                yield QualifierDoubt(heading, unit, rows, qualified, wanted)
+            if _unit_key(unit) != _unit_key(wanted):
+                yield QualifierDoubt(heading, unit, rows, qualified, wanted, is_by_position)
 
 
 def _form_doubts(

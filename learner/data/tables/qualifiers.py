@@ -26,6 +26,8 @@ from learner.job.own_words import BOXES_UNKNOWN, multiple_in
 UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
 UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
 VALUE_ENDING = "(value|val|num|result|wert|sys|dia|systolic|diastolic|(?<=stres)[nc])?"
+# In a laboratory's export, such columns may stand between a measurement and its unit.
+ANNOTATION = re.compile(r".*(flag|comment)s?|(range|ref(erence)?)(range)?(low|high|lower|upper)?")
 # In REDCap's raw export, and in that with labels, where the reader numbers the equal headings.
 FORM_STATUS = re.compile(r".+_complete|Complete\?( \(column \d+\))?")
 CHECKBOX = re.compile(r".+___\w+|.*\(choice=.*\)", re.DOTALL)
@@ -42,8 +44,9 @@ def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
 
 def measurements_of(qualifier: str, headings: Sequence[str]) -> list[str]:
     """Return the headings that a column of units names, or else the one before it."""
-    before = list(headings[: headings.index(qualifier)])
-    return named_measurements(qualifier, headings) or before[-1:]
+    before = headings[: headings.index(qualifier)]
+    candidates = [heading for heading in before if not ANNOTATION.fullmatch(plain(heading))]
+    return named_measurements(qualifier, headings) or candidates[-1:]
 
 
 def checkboxes_of(status: str, headings: Sequence[str]) -> list[str]:

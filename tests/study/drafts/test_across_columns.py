@@ -146,3 +146,28 @@ def test_the_boxes_of_an_unfilled_form_are_unknown_after_the_answer(
     fitted = fit(export, job, OwnTable(values={status: {"boxes unknown": states[0]}}))
     assert fitted.problems == fitted.qualifier_doubts == []
     assert fitted.missing == {box: (IS_ODD & ~is_ticked).sum()}
+
+
+@pytest.mark.parametrize("between", ["flag", "range_high"])
+def test_a_unit_belongs_to_the_measurement_before_its_annotations(table, between):
+    lab = table(glucose=MIXED, **{between: AGES[::-1]}, unit=UNITS)
+    job, questions = found(lab)
+    assert "COLUMN_unit" in questions[0]
+    fitted = fit(lab, job, OwnTable(values={"unit": {"18 x mg/dL": "mmol/L"}}))
+    assert (fitted.values["glucose"] == GLUCOSE).all()
+
+
+def test_a_bare_unit_between_two_measurements_is_given_to_neither(table):
+    job, _ = found(table(unit=["mg/dL"] * ROWS, glucose=GLUCOSE))
+    assert job["age"].unit == job["glucose"].unit == ""
+
+
+def test_two_spellings_of_micro_are_one_unit(table):
+    units = numpy.where(IS_ODD, "umol/L", "\N{MICRO SIGN}mol/L")
+    assert not found(table(creatinine=GLUCOSE, creatinine_unit=units))[1]
+
+
+def test_subheadings_may_share_a_cell(tmp_path):
+    lines = ["Q1,Q2", "Age,Died?", "Age,Response", *map("{},{}".format, AGES, DIED)]
+    (tmp_path / "survey.csv").write_text("\n".join(lines))
+    assert len(read(str(tmp_path / "survey.csv"))) == ROWS

@@ -89,10 +89,14 @@ def _subheadings(below: Sequence[Row], width: int) -> list[Row]:
     if not below or has_numbers(below[0].cells):
         return []
     lines = [_stated_cells(row) for row in below[:LARGE_TABLE_ROWS] if len(row.cells) == width]
-    counts = [Counter(filter(None, cells)) for cells in zip(*lines, strict=True)]
+    # Subheadings may share cells with each other. Only numbers show where they end at the latest.
+    first_numeric = next((n for n, cells in enumerate(lines) if any(map(_is_number, cells))), 0)
+    counts = [Counter(filter(None, cells)) for cells in zip(*lines[first_numeric:], strict=True)]
+    own_count = 0 if first_numeric else 1
     candidates = []
     for row, cells in zip(below, lines, strict=False):
-        is_repeated = any(column[cell] > 1 for column, cell in zip(counts, cells, strict=True))
+        occurrences = (column[cell] for column, cell in zip(counts, cells, strict=True))
+        is_repeated = max(occurrences) > own_count
         if len(row.cells) != width or is_repeated or any(map(_is_number, cells)):
             break
         candidates.append(row)
