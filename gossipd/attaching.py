@@ -1,11 +1,4 @@
-"""Implements `gossipd.attach`, the call with which a training script joins the network. It
-describes the script to the daemon's learner, and returns a `Peer`.
-
-The *learner* is the daemon's process that mixes (averages) the script's weights with those of other
-peers. A *turn* is the script's local training in one round. A *run* is one training of a job. The
-*leader* is the peer that has submitted the job, and an *owner* is whoever runs a peer. The
-*laboratory* is gossipd's simulator.
-"""
+"""Implements `gossipd.attach`: describes a script to the learner, and returns its `Peer`."""
 
 from __future__ import annotations
 
@@ -32,7 +25,13 @@ from gossipd.script.model.agreement import frozen_hashes_of, optional_properties
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization.momentum import has_nesterov_momentum
 from gossipd.script.optimization.optimizer_state import weight_states
-from gossipd.script.processes.process_peers import end_previous, is_alone, remember, take_place
+from gossipd.script.processes.process_peers import (
+    PeerKey,
+    end_previous,
+    is_alone,
+    remember,
+    take_place,
+)
 from gossipd.script.processes.ranks import Ranks, current_ranks
 from gossipd.script.protocol import (
     ChannelClosed,
@@ -123,26 +122,25 @@ def attach(
     Raises NotRunning without a daemon, and Refused if the network trains another model.
     """
     check_run_name(run)
-    ranks = current_ranks()  # this script's processes under torch.distributed
+    ranks = current_ranks()
     trained = TrainedModel(model, ranks, shared=shared, personal=personal)
-    declared = trained.declared
-    if privately is not None and (declared.model is not model or declared.shared()):
-        raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
-    model = declared.model
+    if privately is not None:
+        _refuse_shared_tensors(trained, model)
     optimizers = None if optimizer is None else Optimizers(optimizer)
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
-    target = locate(data_dir=data_dir)
-    trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
 
+    # 1. Say which run the script asks for, and how to complete its job if the run is new.
+    target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
     records = samples if passes_samples else found_samples
-    # The planner fills in the settings that the job leaves open, such as the run's length. The
-    # request finds the run that this script asks for, or begins it.
     planner = Planner(
         target, steps=steps, has_samples=records > 1, passes_samples=passes_samples, fit_job=fit_job
     )
     request = RunRequest(target, run, planner, ranks)
+
+    # 2. Describe the script, for the learner or for the laboratory in its place.
+    trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
     laboratory = None
     if (folder := laboratory_folder()) is not None:
         laboratory = Laboratory(folder, planner, trained, optimizers)
@@ -163,13 +161,9 @@ def attach(
         why_turns_uncorrected=IS_FLOWER if correction is None else correction.why_uncorrected,
         privately=privately,
     )
-    # A thread has one peer at each daemon, so this peer replaces that of an earlier `attach`. If
-    # that was for another run of the same experiment, such as the previous fold, end it first.
-    if request.follows_other_run:
-        end_previous(target.socket_path)
-    peer_key = take_place(target.socket_path)
-    # `request.welcome` is the learner's reply, once the script has connected.
-    late_reports = LateReports(target, lambda: request.welcome.run if request.welcome else "")
+
+    # 3. Connect, and wait for the first turn.
+    peer_key = _replace_earlier_peer(target, request)
     peer = Peer(
         trained,
         ranks,
@@ -179,20 +173,31 @@ def attach(
         evaluate=evaluate,
         privately=privately,
         in_trainer=in_trainer,
-        late_reports=late_reports,
+        late_reports=LateReports(target, script.run_id),
         correction=correction,
     )
-    check_first_model(
-        trained.modules[0] if trained.modules else model,
-        request,
-        is_finished=peer.finished,
-        optimizer=script.optimizer_settings,
-    )
+
+    # 4. Warn if the run's model or length is not what the script may expect.
+    script.check_first_model(peer)
     if not peer.finished:
         remember(peer_key, peer)
         if ranks.is_first:
             planner.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
     return peer
+
+
+def _refuse_shared_tensors(trained: TrainedModel, model: Any) -> None:
+    if trained.declared.model is not model or trained.declared.shared():
+        raise Refused("`shared` tensors would get no noise: in a private script, leave it out")
+
+
+def _replace_earlier_peer(target: Target, request: RunRequest) -> PeerKey:
+    """Take this thread's one place at the daemon, and return its key.
+
+    If an earlier `attach` was for another run of the experiment, such as a fold, end that first."""
+    if request.follows_other_run:
+        end_previous(target.socket_path)
+    return take_place(target.socket_path)
 
 
 def _peer_without_daemon(
@@ -225,7 +230,7 @@ class _Script:
     ranks: Ranks
     optimizers: Optimizers | None
     request: RunRequest
-    laboratory: Laboratory | None  # set if the script runs in the simulator, without a daemon
+    laboratory: Laboratory | None  # None with a daemon
     optimizer_settings: dict[str, str]  # as they were at the call of `attach`
     samples: int
     batch_size: int
@@ -262,6 +267,20 @@ class _Script:
         if hello.optional_properties and not welcome.compares_optional_properties:
             say("this daemon is too old to compare labels, vocabulary and adapters; upgrade it")
         return attachment
+
+    def run_id(self) -> str:
+        """Return the run to which the script has connected; '' before that."""
+        return self.request.welcome.run if self.request.welcome else ""
+
+    def check_first_model(self, peer: Peer) -> None:
+        """Warn if the script has got an old model where it may expect a new one."""
+        modules = self.trained.modules
+        check_first_model(
+            modules[0] if modules else self.trained.declared.model,
+            self.request,
+            is_finished=peer.finished,
+            optimizer=self.optimizer_settings,
+        )
 
     def _hello(self) -> Hello:
         """Build the script's first message to the learner. It is built anew for each attachment,
