@@ -86,6 +86,7 @@ INCOMPLETE_ROUNDS = 3
 # A checkpoint's tensors.
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
+JOINT_KEY = "script.joint"  # missing in checkpoints before 0.7.0
 NO_PLAN = 0  # as the span in the message `turn`
 EVALUATION_S = 600.0  # after this time, a round has no evaluation
 
@@ -653,6 +654,7 @@ class ScriptTrainer:
         script_state = {
             SAMPLES_KEY: torch.tensor(self.samples),
             ENDED_KEY: torch.tensor(self._script.has_ended),
+            JOINT_KEY: torch.tensor(self.is_joint),
         }
         if self.guard is not None:
             script_state |= self.guard.state()
@@ -666,7 +668,7 @@ class ScriptTrainer:
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         self.put(state["x"])
         self._unmixed = UnmixedTurn.from_state(state)
-        self.mark_joint(self._unmixed is None)
+        self.mark_joint(bool(state.get(JOINT_KEY, self._unmixed is None)))
         self._script.drop_own_steps()
         if SAMPLES_KEY in state:
             self._script.samples = int(state[SAMPLES_KEY])

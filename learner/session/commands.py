@@ -444,8 +444,9 @@ class Session:
 
     def merge(self, command: messages.Merge, payload: Received) -> Answer:
         """Complete a step of the merge: average the model with the models in `payload`."""
+        was_joint = self._script is not None and self._script.is_joint
         merged = self._merging.merge(command, payload)
-        self._mark_joint(True)
+        self._mark_joint(was_joint or len(merged.rejected) < len(command.senders))
         return merged, NO_PAYLOAD
 
     def bootstrap(self, command: messages.Bootstrap, payload: Received) -> Answer:
