@@ -28,7 +28,7 @@ from gossipd.client import TIMED_OUT, ControlError
 from gossipd.launch import module_command
 from gossipd.printable import printable
 from gossipd.system import processes
-from gossipd.trial.folders import ComparisonFiles
+from gossipd.trial.folders import NO_LINKS, ComparisonFiles
 from learner.job.defaults import as_submitted
 from learner.job.settings import Job
 from learner.protocol.comparison import PROGRAM, WAYS, Progress, Request, Result
@@ -98,6 +98,8 @@ def run_comparison(
     code = 0
     failure = ""
     files = ComparisonFiles()
+    if files.root is None:
+        print(f"warning: {NO_LINKS}", file=sys.stderr)
     request = replace(request, folder=str(files.root or ""))
     try:
         # Check before the training that the picture can be written.

@@ -12,14 +12,15 @@ from pathlib import Path
 from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
 from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
+from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
-CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 MAX_NAMED = 5
 MAX_WATCHED = 100_000  # overflow rule: in a larger folder, the deepest files are not compared
 NO_LINKS = (
-    "this system allows no symbolic links here, so all owners and ways have run in your folder, and"
-    " may have resumed from each other's files. On Windows, switch on Developer Mode"
+    "this system allows no symbolic links here, so all owners and ways run in your folder, and"
+    " may overwrite your files or resume from each other's. On Windows, switch on Developer Mode,"
+    " and set TEMP to a folder on this drive"
 )
 
 
@@ -135,16 +136,12 @@ class ComparisonFiles:
 
 def shared_files_note(logs: Iterable[Path]) -> str:
     """Name the files that several scripts have written, from their logs (`writes`); '' for none."""
-    counts = Counter(
-        path for log in logs if log.exists() for path in set(log.read_bytes().split(b"\0")[:-1])
-    )
-    paths = [Path(os.fsdecode(path)) for path, scripts in counts.items() if scripts > 1]
+    counts = Counter(path for log in logs for path in logged_paths(log))
+    paths = [path for path, scripts in counts.items() if scripts > 1]
     shared = [
         path
         for path in paths
-        if os.path.isfile(path)
-        and path.stat().st_size
-        and not any(map(_is_of_tool, _shortened(path).parent.parts))
+        if os.path.isfile(path) and path.stat().st_size and not _is_in_tool_folder(path)
     ]
     if not shared:
         return ""
@@ -152,6 +149,22 @@ def shared_files_note(logs: Iterable[Path]) -> str:
         f"several scripts have written {_names_of(shared)}, so one may overwrite or resume from"
         " another's. Put gossipd.part()[0] into the name; --compare keeps relative paths apart"
     )
+
+
+def deleted_files_note(logs: Iterable[Path]) -> str:
+    """Name what scripts have deleted outside their mirrors, from the same logs; '' for nothing."""
+    paths = {path for log in logs for path in logged_paths(log.with_name(DELETIONS_LOG))}
+    deleted = [path for path in paths if not _is_in_tool_folder(path)]
+    if not deleted:
+        return ""
+    return (
+        f"a script has deleted {_names_of(deleted)}, outside its copy of your folder."
+        " --compare protects only relative paths"
+    )
+
+
+def _is_in_tool_folder(path: Path) -> bool:
+    return any(map(_is_of_tool, _shortened(path).parent.parts))
 
 
 def _is_of_tool(folder_name: str) -> bool:

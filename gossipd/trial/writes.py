@@ -11,6 +11,7 @@ import functools
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from pathlib import Path
 from types import ModuleType
@@ -24,6 +25,7 @@ from gossipd.trial.mirror import Mirror
 WRITES = "GOSSIPD_WRITES"
 MIRROR = "GOSSIPD_MIRROR"
 WRITES_LOG = "writes"  # the usual name of that file
+DELETIONS_LOG = "deletions"  # beside it, in the same format
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 # These events change what their first argument leads to, also through a link.
 CHANGES = ("os.truncate", "os.chmod", "os.utime", "os.rmdir", "shutil.rmtree", "sqlite3.connect")
@@ -35,6 +37,8 @@ ENTRIES = {
     "os.link": [1],
     "os.symlink": [1],
 }
+DELETIONS = ("os.remove", "shutil.rmtree")
+CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
 
 
@@ -74,6 +78,7 @@ class _Watcher:
         self._log = log
         self._mirror = mirror
         self._logged: set[Path] = set()
+        self._began_at = time.time()
         self._begin_process()
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._begin_process)
@@ -107,11 +112,26 @@ class _Watcher:
             self._mirror.detach(changed, keeps_content=not truncates)
             if event == "os.link":  # a write to the new name would change the old one
                 self._mirror.detach(Path(os.fsdecode(arguments[0])).absolute())
-        if event not in ("open", "os.rename", "sqlite3.connect"):
-            return
         path = path.parent.resolve() / path.name
-        is_own = self._mirror is not None and path.is_relative_to(self._mirror.root)
-        if not is_own and path not in self._logged:
+        if self._mirror is not None and path.is_relative_to(self._mirror.root):
+            return
+        if event in ("open", "os.rename", "sqlite3.connect") and path not in self._logged:
             self._logged.add(path)
-            with contextlib.suppress(OSError), self._log.open("ab") as log:  # the trial may be over
-                log.write(os.fsencode(path) + b"\0")
+            _append(path, self._log)
+        elif event in DELETIONS and self._mirror is not None and self._is_older_than_script(path):
+            _append(path, self._log.with_name(DELETIONS_LOG))
+
+    def _is_older_than_script(self, path: Path) -> bool:
+        """Tell the user's files from the script's temporary ones."""
+        return os.path.exists(path) and path.stat().st_mtime < self._began_at - CLOCK_TICK_S
+
+
+def logged_paths(log: Path) -> set[Path]:
+    """Read a log of writes or deletions."""
+    entries = log.read_bytes().split(b"\0")[:-1] if log.exists() else []
+    return {Path(os.fsdecode(entry)) for entry in entries}
+
+
+def _append(path: Path, log: Path) -> None:
+    with contextlib.suppress(OSError), log.open("ab") as file:  # the trial may be over
+        file.write(os.fsencode(path) + b"\0")

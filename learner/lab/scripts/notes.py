@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 
-from gossipd.trial.folders import shared_files_note
+from gossipd.trial.folders import deleted_files_note, shared_files_note
 from learner.lab.scripts.owners import Owner
 
 MAX_WARNINGS = 5  # the limit for the guards' warnings, and also for the printed warnings
@@ -42,6 +42,8 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
         notes.append(CUT_SHORT)
     if shared := shared_files_note(owner.writes_log for owner in owners):
         notes.append(shared)
+    if deleted := deleted_files_note(owner.writes_log for owner in owners):
+        notes.append(deleted)
     notes += _incomplete_means(owners, kind)
     notes += [
         f"owner {owner.number}: {owner.guard_warnings[0]}"

@@ -7,8 +7,11 @@ import tempfile
 from pathlib import Path
 
 import pytest
+import torch
 
 from cli import gossipd
+from gossipd import split
+from gossipd.parts import PART
 from gossipd.trial import mirror
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
 from learner.job.reading import job_from_table
@@ -104,6 +107,25 @@ def test_a_large_folder_can_be_walked_before_and_after_a_write(project, tmp_path
     (out / "../out/2.png").touch()
     assert len(list(out.rglob("*.png"))) == 2
     assert not Path("out/2.png").exists()
+
+
+def test_a_deletion_through_a_resolved_path_is_named(project, capsys):
+    script = """
+import pathlib, shutil, tempfile
+def save():
+    tempfile.TemporaryDirectory().cleanup()
+    shutil.rmtree(pathlib.Path("../old").resolve(), ignore_errors=True)
+"""
+    (note,) = compare(script + TRAIN, capsys)["notes"]
+    assert note.startswith(f"a script has deleted {project.parent / 'old'}, outside")
+
+
+def test_a_split_ignores_the_default_device(monkeypatch):
+    monkeypatch.setenv(PART, "1/2")
+    labels = [0, 1] * 20
+    expected = list(split(labels, "dirichlet"))
+    with torch.device("meta"):
+        assert list(split(labels, "dirichlet")) == expected
 
 
 def test_torch_loads_after_the_scripts_variables_and_is_seeded(project, simulate_here):
