@@ -67,7 +67,7 @@ _MODULES = {
     "Refused": "script.protocol",
     "StartedDaemon": "starting",
     "attach": "attaching",
-    "config": "script.config",
+    "config": "script.runs.config",
     "connect": "daemon",
     "load": "exports.loading",
     "part": "parts",
