@@ -173,7 +173,7 @@ def attach(
         evaluate=evaluate,
         privately=privately,
         in_trainer=in_trainer,
-        late_reports=LateReports(target, script.run_id),
+        late_reports=LateReports(target, request.run_id),
         correction=correction,
     )
 
@@ -267,10 +267,6 @@ class _Script:
         if hello.optional_properties and not welcome.compares_optional_properties:
             say("this daemon is too old to compare labels, vocabulary and adapters; upgrade it")
         return attachment
-
-    def run_id(self) -> str:
-        """Return the run to which the script has connected; '' before that."""
-        return self.request.welcome.run if self.request.welcome else ""
 
     def check_first_model(self, peer: Peer) -> None:
         """Warn if the script has got an old model where it may expect a new one."""

@@ -129,6 +129,10 @@ class RunRequest:
     def __str__(self) -> str:
         return run_in_words(self._name, self._declared.values)
 
+    def run_id(self) -> str:
+        """Return the run to which the script has connected; '' before that."""
+        return self.welcome.run if self.welcome else ""
+
     def locate(self, hello: Hello) -> Location:
         """Ask the daemon once, and do what it says. Raises NotRunning or Refused.
 
