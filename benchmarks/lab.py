@@ -56,7 +56,7 @@ def mixing_share(rounds: int) -> float:
     """The fraction of a round that is neither gradient nor optimizer step."""
     lab = _lab("cnn", 16, {"channels": [32, 64]})
     trained = 0.0
-    for group in lab.groups:
+    for group in lab.peer_batches:
         trained_by = group.trainer.run
 
         def timed(steps: int, run: Any = trained_by) -> None:

@@ -31,7 +31,7 @@ import statsmodels.api as sm
 from benchmarks.helpers.processes import tree_cpu_s
 from cli.local.daemons import LocalPeer, PeerFailed, interrupt_on_sigterm, local_peer, wait_until
 from cli.tables import table
-from gossipd_study.choices import Plan
+from gossipd_study.choices import AnalysisPlan
 from gossipd_study.drafts.drafted_job import draft_job
 from gossipd_study.statistics.regression import INFINITE, INTERCEPT
 from learner.job.columns import OwnTable
@@ -135,7 +135,7 @@ def through_daemons(study: Study, folder: Path) -> tuple[list[Json], list[float]
         sites=sites,
         statistics=True,
         trains=study.trains,
-        plan=Plan(regression=study.regression),
+        plan=AnalysisPlan(regression=study.regression),
     )
     text = text.replace("robust_errors = true", "robust_errors = false")  # as in the pooled fit
     job.write_text(text if study.has_table_one else text.replace("table_one = true\n", ""))

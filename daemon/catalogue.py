@@ -62,7 +62,7 @@ from daemon.job.posting.member_versions import MemberVersions
 from daemon.job.posting.participation import Part, Participation
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote
-from daemon.job.state.local_peer import LocalPeer, PlannedSteps
+from daemon.job.state.local_peer import LocalPeer, ReservedSteps
 from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobRequest, JobState
 from daemon.job.state.timeline import Timeline
 from daemon.job.training.places import Places
@@ -158,7 +158,7 @@ class Catalogue:
             self.snapshots.mark, self.snapshots.on_unknown_word, self.snapshots.on_unknown_notice
         )
         # This peer's state in the first job.
-        self._local = LocalPeer(overlay, store, events, self.sent, PlannedSteps(), timeline)
+        self._local = LocalPeer(overlay, store, events, self.sent, ReservedSteps(), timeline)
         self.bases = BaseDirectory(config.bases_dir)
         self.first = LocalJob(
             self._local,

@@ -40,7 +40,7 @@ from gossipd.script.protocol import (
 from gossipd.script.runs.connecting import connect_in_first_process, connect_to_learner
 from gossipd.script.runs.finding import RunRequest, check_run_name
 from gossipd.script.runs.first_model import check_first_model
-from gossipd.script.runs.run_length import IS_FLOWER, JobTable, Planner
+from gossipd.script.runs.run_length import IS_FLOWER, JobFitter, JobTable
 from gossipd.script.terminal import say
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.handshake import Hello, to_properties
@@ -134,16 +134,16 @@ def attach(
     target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
     records = samples if passes_samples else found_samples
-    planner = Planner(
+    fitter = JobFitter(
         target, steps=steps, has_samples=records > 1, passes_samples=passes_samples, fit_job=fit_job
     )
-    request = RunRequest(target, run, planner, ranks)
+    request = RunRequest(target, run, fitter, ranks)
 
     # 2. Describe the script, for the learner or for the laboratory in its place.
     trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
     laboratory = None
     if (folder := laboratory_folder()) is not None:
-        laboratory = Laboratory(folder, planner, trained, optimizers)
+        laboratory = Laboratory(folder, fitter, trained, optimizers)
         evaluate = laboratory.outside_training(evaluate)
     script = _Script(
         trained,
@@ -182,7 +182,7 @@ def attach(
     if not peer.finished:
         remember(peer_key, peer)
         if ranks.is_first:
-            planner.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
+            fitter.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
     return peer
 
 

@@ -26,7 +26,7 @@ from ignite.handlers import ParamScheduler
 from gossipd.attaching import attach
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
-from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_plan, wait_for_joint_model
+from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_run_length, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
 
@@ -44,7 +44,7 @@ class GossipHandler:
         self._model = model
         self._optimizer = optimizer
         self._options = options
-        self._planned_steps = 0  # the trainer's optimizer steps; 0 if its data have no length
+        self._wanted_steps = 0  # the trainer's optimizer steps; 0 if its data have no length
         self._iterations = 0  # the trainer's iterations, before `_raise_limits` added any
         # Each schedule, and whether it counts epochs instead of iterations.
         self._schedules: list[tuple[Schedule, bool]] = []
@@ -83,8 +83,8 @@ class GossipHandler:
                 f"this {type(engine).__name__} does not say what it trains: add"
                 " GossipHandler(model, optimizer) to the trainer"
             )
-        self._iterations = _planned_iterations(engine.state)
-        self._planned_steps = _optimizer_steps(engine, self._iterations)
+        self._iterations = _wanted_iterations(engine.state)
+        self._wanted_steps = _optimizer_steps(engine, self._iterations)
         self._has_begun = True
         resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
@@ -94,15 +94,17 @@ class GossipHandler:
             # `founding_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
             # because segmentation models are often really trained for a thousand epochs.
             defaults["steps"] = founding_steps(
-                self._planned_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
+                self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
         # Call `step` once before the first batch. This tells the peer that `step` will be called
         # after each batch. So an exchange of weights waits for that call, which reports the loss.
         peer.step()
         if peer.is_in_job or peer.finished:
-            planned = self._options.get("steps", self._planned_steps)
-            tell_plan(peer, planned=planned, resumed_at=resumed_at, remedy="raise max_epochs")
+            wanted_steps = self._options.get("steps", self._wanted_steps)
+            tell_run_length(
+                peer, wanted_steps=wanted_steps, resumed_at=resumed_at, remedy="raise max_epochs"
+            )
         if peer.finished:
             engine.terminate()
         elif peer.is_in_job:
@@ -117,7 +119,7 @@ class GossipHandler:
             # attributes `lr_scheduler` and `epoch_level`.
             handler = inspect.unwrap(entry[0])
             scheduler = getattr(handler, "lr_scheduler", handler)
-            if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._planned_steps:
+            if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._wanted_steps:
                 self._schedules.append((Schedule(scheduler), handler.epoch_level))
             elif scheduler is not handler or isinstance(handler, ParamScheduler):
                 say(f"{type(scheduler).__name__} follows this trainer alone, not the run")
@@ -142,7 +144,7 @@ class GossipHandler:
         # advance, so the trainer must not stop at its own limits.
         if self.peer.round_s and self.peer.is_in_job:
             _raise_limits(engine.state)
-        if engine.state.iteration == _planned_iterations(engine.state):
+        if engine.state.iteration == _wanted_iterations(engine.state):
             self._wait_for_joint_model(engine)
         if self.peer.finished:
             engine.terminate_epoch()
@@ -189,7 +191,7 @@ def _handlers(engine: Any) -> dict[Any, list[Any]]:
     return handlers
 
 
-def _planned_iterations(state: Any) -> int:
+def _wanted_iterations(state: Any) -> int:
     """Return the number of iterations that the trainer plans; 0 if the data have no length."""
     return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
 

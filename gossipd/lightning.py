@@ -26,7 +26,7 @@ from gossipd.trainers.run import (
     NOT_JOINT,
     founding_steps,
     tell_of_best,
-    tell_plan,
+    tell_run_length,
     wait_for_joint_model,
 )
 from gossipd.trainers.schedules import Schedule, can_follow
@@ -61,7 +61,7 @@ class GossipCallback(Callback):
         self.peer: Peer | None = None
         self._options = options
         # How many optimizer steps the Trainer would take without gossipd; 0 if it has no limit.
-        self._planned_step_count = 0
+        self._wanted_step_count = 0
         # Each schedule, with Lightning's configuration of its scheduler.
         self._schedules: list[tuple[Schedule, Any]] = []
         self._has_begun = False  # whether `on_train_start` has run in this `fit()`
@@ -82,7 +82,7 @@ class GossipCallback(Callback):
     def on_train_start(self, trainer: Any, pl_module: Any) -> None:
         """Attach to the daemon, and wait until the first round begins."""
         limits = self._original_limits or (trainer.max_epochs, trainer.max_steps)
-        self._planned_step_count = _planned_steps(trainer, *limits)
+        self._wanted_step_count = _wanted_steps(trainer, *limits)
         self._has_begun = True
         self._is_joint_at = dict.fromkeys(_best_checkpoints(trainer), False)  # from before a resume
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
@@ -91,9 +91,9 @@ class GossipCallback(Callback):
         # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
         # this peer begins the run.
         if "steps" not in self._options and not trainer.fast_dev_run:
-            epochs = self._planned_step_count / _epoch_steps(trainer)
+            epochs = self._wanted_step_count / _epoch_steps(trainer)
             defaults["steps"] = founding_steps(
-                self._planned_step_count, resumed_at=resumed_at, epochs=epochs
+                self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
         # Call `step` once before the first batch. This tells the peer that `step` will be called
@@ -102,7 +102,9 @@ class GossipCallback(Callback):
         if peer.is_in_job or peer.finished:
             # Lightning stops at whichever limit comes first, so the advice names both.
             remedy = "set max_steps={} and max_epochs=-1"
-            tell_plan(peer, planned=self._planned_step_count, resumed_at=resumed_at, remedy=remedy)
+            tell_run_length(
+                peer, wanted_steps=self._wanted_step_count, resumed_at=resumed_at, remedy=remedy
+            )
         if peer.finished:
             _stop(trainer)
         # Take control of the learning rate schedulers, so that they follow the run's progress.
@@ -123,7 +125,7 @@ class GossipCallback(Callback):
         # Convert the run's progress into the Trainer's steps. For example, halfway through the run,
         # a Trainer that has planned 1,000 steps is at step 500 of its schedule.
         steps = (
-            self.peer.steps_done * (self._planned_step_count or self.peer.steps) // self.peer.steps
+            self.peer.steps_done * (self._wanted_step_count or self.peer.steps) // self.peer.steps
         )
         for schedule, config in self._schedules:
             position = steps if config.interval == "step" else steps // _epoch_steps(trainer)
@@ -237,7 +239,7 @@ def _epoch_steps(trainer: Any) -> float:
     return max(1, math.ceil(batches / trainer.accumulate_grad_batches))
 
 
-def _planned_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
+def _wanted_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
     """Return the optimizer steps that the Trainer plans; 0 if they have no end. Lightning's
     `max_steps` counts the steps of all optimizers, whereas gossipd counts the steps of one
     optimizer.

@@ -192,7 +192,7 @@ class Peer:
         claim_steps([] if optimizers is None else optimizers.with_wrappers)
         if attach is not None:  # this blocks until the first turn begins
             turns.connect(attach())
-            turns.warn_if_plan_is_longer(steps)
+            turns.warn_if_run_is_shorter(steps)
         # A script that attaches to a finished run must not change that run's stored metrics.
         if not self.finished and ranks.is_first:
             self._late_reports = late_reports

@@ -34,7 +34,7 @@ from gossipd.trainers.run import (
     ENDLESS_STEPS,
     founding_steps,
     tell_of_best,
-    tell_plan,
+    tell_run_length,
     wait_for_joint_model,
 )
 from gossipd.trainers.schedules import Schedule, can_follow
@@ -96,7 +96,7 @@ class GossipCallback(TrainerCallback):
         if self._own_max_steps is not None:
             args.max_steps = self._own_max_steps
             self._own_max_steps = None
-            _return_to_own_plan(args, state, loader)
+            _return_to_own_length(args, state, loader)
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
         defaults = self._attach_defaults(args, state, context)
@@ -113,7 +113,7 @@ class GossipCallback(TrainerCallback):
         self._is_in_network = peer.is_in_job or peer.finished
         control.should_training_stop = peer.finished
         if self._is_in_network:
-            tell_plan(peer, planned=state.max_steps, resumed_at=state.global_step)
+            tell_run_length(peer, wanted_steps=state.max_steps, resumed_at=state.global_step)
         if not peer.is_in_job:
             return
         is_by_clock = bool(peer.round_s)
@@ -291,7 +291,7 @@ class _RunSchedule:
         return getattr(scheduler, "lr_lambdas", [None])[0]
 
 
-def _return_to_own_plan(args: Any, state: Any, loader: Any) -> None:
+def _return_to_own_length(args: Any, state: Any, loader: Any) -> None:
     """Undo the effects of the raised `max_steps` on the Trainer's state: compute its lengths and
     intervals again from the original arguments.
     """

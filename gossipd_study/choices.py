@@ -27,7 +27,7 @@ class Choices:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class AnalysisPlan:
     """What a study's statistics are to answer. Most fields are settings of [statistics]."""
 
     compare: str = ""

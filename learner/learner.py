@@ -44,7 +44,7 @@ COMMANDS: dict[type[Any], Callable[[Session, Any, Received], Answer]] = {
     messages.SaveCheckpoint: Session.save,
     messages.AwaitScript: Session.await_script,
     messages.TellScript: Session.tell_script,
-    messages.PlanPrivacy: Session.plan_privacy,
+    messages.ScheduleNoise: Session.schedule_noise,
     messages.CountPrivacy: Session.count_privacy,
     messages.Finish: Session.finish,
     messages.OfferMerge: Session.offer_merge,

@@ -27,7 +27,7 @@ from gossipd_study.drafts.drafted_job import draft_job
 from gossipd_study.statistics.computation import Computation, Group, run_together
 from gossipd_study.statistics.evaluation.answers import Answers, cross_validated
 from gossipd_study.statistics.evaluation.figures import figures_of
-from gossipd_study.statistics.evaluation.plan import plan_for
+from gossipd_study.statistics.evaluation.trainings import trainings_for
 from learner import algorithms
 from learner.data.dataset import Dataset, load_job
 from learner.job.columns import OwnTable
@@ -79,7 +79,7 @@ def trial(scenario: Scenario, seed: int, *, is_linear: bool = False) -> Trial:
 def _answers(job: Job, data: Dataset, model: nn.Module, group: Group) -> Computation[Answers]:
     """The product's plan, without the models that leave out a site. They are not checked here, and
     do not change the others."""
-    plan = yield from plan_for(job, data, sum(map(torch.numel, model.parameters())), group)
+    plan = yield from trainings_for(job, data, sum(map(torch.numel, model.parameters())), group)
     if plan.together is None:
         raise RuntimeError(" ".join(plan.notes))
     found = yield from cross_validated(plan.together, data, replace(plan, leaves_out=False), group)

@@ -50,8 +50,8 @@ def measure(job: Job, *, kind: str = "gossip", data_dir: str = "", before: bool 
         if error.kind != "model":
             raise
         return Result(0.0, 0.0, 0.0, 0.0, 0.0)
-    if isinstance(peers, Lockstep) and merged and len(peers.groups) > 1:
-        seen = peers.groups[0].evaluate(data.load(job.data, "", data_dir, job.seed))
+    if isinstance(peers, Lockstep) and merged and len(peers.peer_batches) > 1:
+        seen = peers.peer_batches[0].evaluate(data.load(job.data, "", data_dir, job.seed))
     else:
         seen = peers.evaluate()
     accuracies = _accuracies(seen)

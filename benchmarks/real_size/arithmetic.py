@@ -72,7 +72,7 @@ def time_learners(weights: int, exchanges: int) -> dict[int, list[Times]]:
     }
     simulation = build(job_from_table(table, source="the benchmark"))
     assert isinstance(simulation, RealExchanges)
-    algorithms = simulation.groups
+    algorithms = simulation.peer_batches
     peers = {name: GossipExchange(algorithms[part], part=part) for part, name in enumerate(OWNERS)}
     results: dict[int, list[Times]] = {1: [], 2: []}
     for round in range(1, exchanges + 2):

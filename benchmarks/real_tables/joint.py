@@ -83,4 +83,4 @@ def trained_on(job: Job, together: Dataset, parts: Sequence[torch.Tensor]) -> to
     for _ in range(job.training.rounds):
         peers.step()
     peers.merge()
-    return peers.groups[0].trainer.module()
+    return peers.peer_batches[0].trainer.module()

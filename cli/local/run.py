@@ -68,7 +68,7 @@ MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class Setup:
     """What to run: the job as it will be submitted, and the peers' names. The last `liars` peers
     are malicious and use `attack`. `script` is what each peer runs, if the job needs a script.
     """
@@ -157,7 +157,7 @@ def run_local(
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
     if not job.trains_script:
         script = None
-    chosen = plan(job, peers=peers, source=source, attack=attack, liars=liars if attack else 0)
+    chosen = setup_for(job, peers=peers, source=source, attack=attack, liars=liars if attack else 0)
     chosen = dataclasses.replace(chosen, script=script)
     interrupt_on_sigterm()
     folder = Path(tempfile.mkdtemp(prefix="gossipd-local-"))
@@ -194,7 +194,9 @@ def script_job(peers: int) -> Job:
     return job_from_table(table, source="command line")
 
 
-def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: int = 0) -> Plan:
+def setup_for(
+    job: Job, *, peers: int | None, source: str, attack: str = "", liars: int = 0
+) -> Setup:
     """Choose the peers: by default one for each part of the data. Raises SchemaError.
 
     Their names come from the job's list of edges, or else are peer0, peer1, …. The job is changed
@@ -222,7 +224,7 @@ def plan(job: Job, *, peers: int | None, source: str, attack: str = "", liars: i
     if problems:
         raise SchemaError(problems)
     training = dataclasses.replace(job.training, min_peers=count)
-    return Plan(dataclasses.replace(job, training=training), names, attack, liars)
+    return Setup(dataclasses.replace(job, training=training), names, attack, liars)
 
 
 def check_outputs(png: Path | None, export: Path | None) -> None:
@@ -240,7 +242,7 @@ def check_outputs(png: Path | None, export: Path | None) -> None:
 
 
 def run(
-    plan: Plan, folder: Path, *, export: Path | None, limit_s: float, data_dir: str, quiet: bool
+    setup: Setup, folder: Path, *, export: Path | None, limit_s: float, data_dir: str, quiet: bool
 ) -> dict[str, Any]:
     """Start the daemons, train, stop them, and return the summary. Raises PeerFailed, ControlError,
     TimeoutError."""
@@ -248,19 +250,19 @@ def run(
     line = Line(shown=not quiet and sys.stderr.isatty())
     with ExitStack() as stack:
         stack.callback(line.clear)
-        line.show(f"starting {len(plan.names)} daemons")
-        peers = start(plan, folder, stack, data_dir=data_dir)
+        line.show(f"starting {len(setup.names)} daemons")
+        peers = start(setup, folder, stack, data_dir=data_dir)
         # The stack unwinds in reverse order. So all daemons are asked to end before it waits for
         # the first of them.
         stack.callback(end_together, peers)
         is_done = True  # false if the time limit comes before the scripts have ended
-        if plan.script is None:
-            watch(peers, plan.job, began + limit_s, line)
+        if setup.script is None:
+            watch(peers, setup.job, began + limit_s, line)
         else:
             line.clear()
-            is_done = run_scripts(plan, plan.script, peers, began + limit_s, quiet=quiet)
+            is_done = run_scripts(setup, setup.script, peers, began + limit_s, quiet=quiet)
         distance = export_all(peers, export or folder)
-    summary = summarise(plan, peers, distance, time.monotonic() - began)
+    summary = summarise(setup, peers, distance, time.monotonic() - began)
     summary["finished"] &= is_done
     return summary
 
@@ -281,48 +283,48 @@ class Line:
         self.show("")
 
 
-def start(plan: Plan, folder: Path, stack: ExitStack, *, data_dir: str) -> list[Peer]:
+def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> list[Peer]:
     """Start all daemons, connect them and submit the job. Raises PeerFailed, TimeoutError."""
     config = folder / "gossipd.toml"
     # The job is the user's own, so its code also runs where it cannot be confined.
-    allowed = json.dumps(plan.job.local_names())
+    allowed = json.dumps(setup.job.local_names())
     config.write_text(f'[learner]\nallow = {allowed}\ncode = "ask-unconfined"\n', "utf-8")
     common_flags = ["--config", str(config), "--profile", "local"]
     common_flags += ["--datasets", str(Path(data_dir).absolute())]
 
     def start_peer(index: int, *flags: str) -> Peer:
-        part = ["--part", f"{index + 1}/{plan.parts}"] if plan.parts else []
+        part = ["--part", f"{index + 1}/{setup.parts}"] if setup.parts else []
         # Not the peer's name, because the path of a Unix socket must be short.
         home = folder / str(index)
         daemon = local_peer(
-            plan.names[index], home, [*common_flags, *part, *lie(plan, index), *flags]
+            setup.names[index], home, [*common_flags, *part, *lie(setup, index), *flags]
         )
-        return Peer(stack.enter_context(daemon), plan.lies(index))
+        return Peer(stack.enter_context(daemon), setup.lies(index))
 
     # The first daemon founds the network. The others join with its ticket, the secret that admits a
     # peer.
     first = start_peer(0)
     with ThreadPoolExecutor(STARTERS) as pool:
         join = ("--join", first.daemon.ticket)
-        others = [pool.submit(start_peer, index, *join) for index in range(1, len(plan.names))]
+        others = [pool.submit(start_peer, index, *join) for index in range(1, len(setup.names))]
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
-    first.daemon.call("job.submit", job=as_submitted(plan.job))
+    first.daemon.call("job.submit", job=as_submitted(setup.job))
     # A job with code or a pretrained model needs the approval of each other peer's owner.
-    if plan.job.brings_code or plan.job.model.base:
+    if setup.job.brings_code or setup.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()
     return peers
 
 
-def lie(plan: Plan, index: int) -> list[str]:
+def lie(setup: Setup, index: int) -> list[str]:
     """Return the flags that make peer `index` malicious and name its accomplices; none for an
     honest peer.
     """
-    if not plan.lies(index):
+    if not setup.lies(index):
         return []
-    others = [n for i, n in enumerate(plan.names) if plan.lies(i) and i != index]
-    return ["--lie", plan.attack, *(flag for name in others for flag in ("--lie-with", name))]
+    others = [n for i, n in enumerate(setup.names) if setup.lies(i) and i != index]
+    return ["--lie", setup.attack, *(flag for name in others for flag in ("--lie-with", name))]
 
 
 def all_there(peers: Sequence[Peer]) -> bool:
@@ -346,7 +348,7 @@ def watch(peers: Sequence[Peer], job: Job, until: float, line: Line) -> None:
 
 
 def run_scripts(
-    plan: Plan, script: Script, peers: Sequence[Peer], until: float, *, quiet: bool
+    setup: Setup, script: Script, peers: Sequence[Peer], until: float, *, quiet: bool
 ) -> bool:
     """Run the scripts, and fetch the metrics of their last run. Returns False if the monotonic time
     `until` came first. Raises PeerFailed, ControlError."""
@@ -357,7 +359,7 @@ def run_scripts(
             display = stack.enter_context(open_display("gossipd local"))
             stack.enter_context(watching(daemons[0].target, display, None))
         scripts = stack.enter_context(
-            running_scripts(script, daemons, guard, parts=plan.parts, quiet=quiet)
+            running_scripts(script, daemons, guard, parts=setup.parts, quiet=quiet)
         )
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:
@@ -441,7 +443,7 @@ def end_together(peers: Sequence[Peer]) -> None:
 
 
 def summarise(
-    plan: Plan, peers: Sequence[Peer], distance: float | None, seconds: float
+    setup: Setup, peers: Sequence[Peer], distance: float | None, seconds: float
 ) -> dict[str, Any]:
     """Collect all results in a dictionary, which --json prints and `report` formats."""
     names = {peer.daemon.peer_id: peer.name for peer in peers}
@@ -450,11 +452,11 @@ def summarise(
     began = min((row["at"] - row["round_s"] for row in rows), default=0.0)
     honest = [peer for peer in peers if not peer.lies]
     return {
-        "job": plan.job.name,
+        "job": setup.job.name,
         # A script may have chosen another number of rounds than the job file.
-        "rounds": (plan.script and peers[0].now.get("rounds")) or plan.job.training.rounds,
+        "rounds": (setup.script and peers[0].now.get("rounds")) or setup.job.training.rounds,
         "finished": all(peer.finished for peer in peers),
-        "attack": plan.attack,
+        "attack": setup.attack,
         "mean_accuracy": mean(peer.last("accuracy_after") for peer in honest),
         "mean_test_loss": mean(peer.last("test_loss") for peer in honest),
         "consensus_distance": distance,

@@ -64,8 +64,8 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
     # Carry over what the script has planned. In the other cases, the daemon keeps that itself.
-    if not length and not _is_planned_from_template(shown):
-        job = replace(_as_planned(job, shown), length_keys=None)
+    if not length and not _is_fitted_from_template(shown):
+        job = replace(_as_fitted(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
 
 
@@ -96,23 +96,23 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
         template = job_from_table(table, source="the stored job")
         if template == job and template.algorithm_keys == job.algorithm_keys:
             return True
-    if _is_planned_from_template(shown):
+    if _is_fitted_from_template(shown):
         return False
-    return _is_current(_as_planned(job, shown), _network_job(shown), shown.get("chosen_keys", []))
+    return _is_current(_as_fitted(job, shown), _network_job(shown), shown.get("chosen_keys", []))
 
 
 def _network_job(shown: ShownJob) -> Job:
     return job_from_table(shown["job"], source="the network's job", is_posted=True)
 
 
-def _is_planned_from_template(shown: ShownJob) -> bool:
+def _is_fitted_from_template(shown: ShownJob) -> bool:
     """Return whether the current run belongs to an experiment whose template this peer has
     submitted.
     """
     return bool(shown.get("template") and _network_job(shown).experiment.number)
 
 
-def _as_planned(job: Job, shown: ShownJob) -> Job:
+def _as_fitted(job: Job, shown: ShownJob) -> Job:
     """Return `job` with the values that a script has planned for the current job. Values that `job`
     sets itself are kept.
     """

@@ -47,7 +47,7 @@ from daemon.job_commands import with_job
 from daemon.node import Node
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from gossipd.system import shell
-from learner.job.reasons import NO_BASE, TURN
+from learner.job.reasons import NO_BASE, TIME_SLICE
 
 # The subjects of the doctor's findings that are shown as the headline even while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
@@ -79,7 +79,7 @@ MERGING = Message(
     page="The last round is done; the sites average their models.",
 )
 START = Remedy("To go on: gossipctl train start.", page=f"To go on, {ASK_OPERATOR}.")
-IN_TURN = Message(
+AWAITS_TIME_SLICE = Message(
     "Another job of this peer has its turn.",
     "They take turns, so you need not do anything.",
     page="Another study of these sites has its turn.",
@@ -351,7 +351,7 @@ def _interrupted(job: LocalJob) -> Headline:
     # Training was resumed, and the learner has not noticed that yet.
     if progress.state is State.PAUSED:
         return Headline("quiet", Message(f"{_subject(job)} is about to go on."))
-    if progress.status.reason_code == TURN:
-        return Headline("quiet", IN_TURN)
+    if progress.status.reason_code == TIME_SLICE:
+        return Headline("quiet", AWAITS_TIME_SLICE)
     stopped = f"{_subject(job)} is stopped at this"
     return Headline("quiet", Message(f"{stopped} peer.", START, page=f"{stopped} site."))

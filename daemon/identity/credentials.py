@@ -11,7 +11,7 @@ A *site* is an institution's name in a certificate.
     identity.next   the next key and its certificate, during a key change (mode 0600)
 
 A peer's id is derived from its key, so a new key means a new id. `prepare` stores the new key
-beside the old one, and `turn_over` switches to it. A *revocation* is a signed statement that
+beside the old one, and `use_next_key` switches to it. A *revocation* is a signed statement that
 excludes an id from the network.
 
 Rules kept here:
@@ -149,7 +149,7 @@ class Credentials:
         """Store the next key and its certificate until the old id is revoked."""
         write_secret(self._folder / "identity.next", to_pem(key) + certificates_to_pem(*chain))
 
-    def turn_over(self) -> bool:
+    def use_next_key(self) -> bool:
         """Replace the key by the key from `prepare`. Returns False if no key was prepared. Raises
         KeyUnusable.
         """

@@ -79,8 +79,8 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
     # In the remaining cases, this peer is a member already.
     elif _is_revoked(credentials.peer_id, store):
         # If a next key is stored, the daemon was killed during a change of its key. Its old id is
-        # revoked, but the peer was not excluded: `turn_over` switches to the next key.
-        if not credentials.turn_over() and not await _rejoin(tickets, store, credentials, tcp):
+        # revoked, but the peer was not excluded: `use_next_key` switches to the next key.
+        if not credentials.use_next_key() and not await _rejoin(tickets, store, credentials, tcp):
             log.warning("this peer was revoked: it has no links; ask for a new ticket")
     elif needs_ticket(credentials, is_revoked=False):
         if not tickets:

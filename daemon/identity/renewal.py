@@ -176,7 +176,7 @@ async def rotate(node: Renewing) -> str:
         # switch to the new key. So the new key is on disk whenever the old id is stored as revoked.
         credentials.prepare(key, chain)
         await node.keeper.remember_revocations([change])
-        credentials.turn_over()
+        credentials.use_next_key()
         node.overlay.revoke(change)
         node.restart()
     return credentials.peer_id

@@ -73,9 +73,9 @@ class AddedPeer(LocalPeer):
         self.group = group
         own_store = PrefixedStore(store, group.job, COMMON)
         events = first.events.of_job(group.job)
-        super().__init__(group, own_store, events, first.sent, first.planned_steps, first.timeline)
+        super().__init__(group, own_store, events, first.sent, first.reserved_steps, first.timeline)
         self.sites = first.sites
-        self.notice_turns = first.notice_turns
+        self.next_offer_at = first.next_offer_at
         self.greeted_by = first.greeted_by
 
     def send(self, peer: str, note: Note) -> None:

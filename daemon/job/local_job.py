@@ -351,7 +351,7 @@ class LocalJob:
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
-                job = self.templates.with_last_plan(job)
+                job = self.templates.with_last_fit(job)
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
@@ -363,7 +363,7 @@ class LocalJob:
                     length = (self.defaults.current() or choice).length
                     self.defaults.announce(current, replace(choice, length=length))
                     return current
-                if self.templates.is_late_plan(job, runs):
+                if self.templates.is_late_fit(job, runs):
                     return current
             # Step 4: refuse a job that cannot continue the saved run, and otherwise post it.
             if reason := why_not_continued(job, runs):
@@ -394,7 +394,7 @@ class LocalJob:
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         # With a joint exchange, as in secure aggregation, all peers have the same model anyway.
-        can_merge = job.trains and job.can_merge and not exchange_of(job).is_joint
+        can_merge = job.trains and job.can_merge and not exchange_of(job).is_all_or_nothing
         # A sync job that sets `training.merge` needs no order, because that setting decides. An
         # async job always needs the order (`LocalPeer.ends_with_merge`).
         if can_merge and (not job.training.merge or job.training.mode == "async"):
@@ -471,12 +471,12 @@ class LocalJob:
         run = self._supervisor.current
         return run is not None and run.ledger.is_declared
 
-    def replan(self) -> None:
+    def reschedule(self) -> None:
         """Plan the remaining private steps again, because the owner has changed the
         privacy ledger.
         """
         if (run := self._supervisor.current) is not None:
-            run.ledger.replan()
+            run.ledger.reschedule()
 
     def reconfigure(self, config: Config) -> None:
         """Apply the settings that can change while running: `learner.allow`, `jobs_from`,
@@ -565,8 +565,8 @@ class LocalJob:
         holds_trained_model = want.stream not in ANY_JOB.streams
         if run.run == self.run and holds_trained_model:
             self.record.on_model_leaves()
-        is_joint = want.stream == "model" and run.exchange.is_joint
-        self.local.record_blob(peer, run.run, "joint" if is_joint else want.stream, blob)
+        is_all_or_nothing = want.stream == "model" and run.exchange.is_all_or_nothing
+        self.local.record_blob(peer, run.run, "joint" if is_all_or_nothing else want.stream, blob)
         # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
         if run.has_gradients(want.stream):
             self.local.sent.add(peer, run.run, GRADIENT, round=blob.version, size=0)

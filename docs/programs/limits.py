@@ -20,7 +20,7 @@ from gossipd.inputs.picture_files import dicom
 from gossipd.tasks import classification
 from gossipd_study.page.steps import uploads
 from gossipd_study.statistics import categories, kaplan_meier
-from gossipd_study.statistics.evaluation import plan
+from gossipd_study.statistics.evaluation import trainings
 from learner import schema
 from learner.data.disk import array_headers, zip_files
 from learner.data.tables.files import json_lines, sizes, statistics, text_form, workbooks
@@ -64,8 +64,8 @@ the rarer ones are counted together |
 | terms of a regression; a category has one for each value but its reference | {MAX_TERMS} | \
 the answer has no regression, and says why. If the job itself lists more, gossipd warns beforehand |
 | time steps × Kaplan-Meier curves | {kaplan_meier.MAX_CELLS:,} | the step is made longer |
-| cross-validation: a site's records × inputs | {plan.MAX_INPUTS:,}, and about two CPU minutes | \
-fewer models are trained, or held-out records are used; the answer says so |
+| cross-validation: a site's records × inputs | {trainings.MAX_INPUTS:,}, and about two CPU \
+minutes | fewer models are trained, or held-out records are used; the answer says so |
 
 ## Uploads
 

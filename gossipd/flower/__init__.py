@@ -22,7 +22,7 @@ from gossipd.flower.parameters import named
 from gossipd.flower.training import Training, rounds_of
 from gossipd.script.processes.process_peers import is_alone
 from gossipd.script.runs.config import declared_config
-from gossipd.script.runs.run_length import for_flower, plan_fits
+from gossipd.script.runs.run_length import fit_to_flower, for_flower
 
 __all__ = ["run"]
 
@@ -85,7 +85,7 @@ def run(
     # Adapt the current job to the client. A named run, or a run with a config, is adapted later by
     # `fit_job` instead.
     if not (alone or run or declared_config().values):
-        plan_fits(locate(data_dir=data_dir), rounds, weighted=weighted)
+        fit_to_flower(locate(data_dir=data_dir), rounds, weighted=weighted)
 
     initial_parameters = calls.first() if parameters is None else named(parameters)
     training = Training(calls, initial_parameters, samples=samples)

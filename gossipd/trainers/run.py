@@ -10,7 +10,7 @@ Terms:
 - rounds *by the clock* last a fixed time instead of a fixed number of steps.
 
 `peer` is the object that `gossipd.attach` returns: the script's connection to its daemon. A
-callback calls `founding_steps` before it attaches, `tell_plan` after it has attached, and
+callback calls `founding_steps` before it attaches, `tell_run_length` after it has attached, and
 `wait_for_joint_model` when the trainer has stopped. `say` prints a line for the user.
 
 Rules kept here:
@@ -42,31 +42,31 @@ ENDLESS_EPOCHS = 1_000
 
 
 def founding_steps(
-    planned: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
+    wanted_steps: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
 ) -> int:
     """Return the number of steps for a run that this trainer founds, or 0 to keep the job's own
     length.
 
-    `planned` is the trainer's total number of steps, and `epochs` is the same length in epochs.
-    `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is the class
-    name to show in a message.
+    `wanted_steps` is the trainer's total number of steps, and `epochs` is the same length in
+    epochs. `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is
+    the class name to show in a message.
     """
-    if planned >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
+    if wanted_steps >= ENDLESS_STEPS or epochs >= ENDLESS_EPOCHS:
         say(
-            f"{planned} steps are taken to mean that the job decides when training ends. To found"
-            f" a run of that length, write {callback}(steps={planned})"
+            f"{wanted_steps} steps are taken to mean that the job decides when training ends."
+            f" To found a run of that length, write {callback}(steps={wanted_steps})"
         )
         return 0
-    return max(0, planned - resumed_at)
+    return max(0, wanted_steps - resumed_at)
 
 
-def tell_plan(
-    peer: Peer, *, planned: int, resumed_at: int, remedy: str = "set max_steps={}"
+def tell_run_length(
+    peer: Peer, *, wanted_steps: int, resumed_at: int, remedy: str = "set max_steps={}"
 ) -> None:
     """Print how the trainer's plan differs from the run's length.
 
-    `planned` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the user
-    how to plan more steps, and has `{}` in place of their number.
+    `wanted_steps` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the
+    user how to plan more steps, and has `{}` in place of their number.
     """
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
@@ -77,19 +77,19 @@ def tell_plan(
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
     # Compare the steps that remain in the trainer's plan with those that remain in the run.
-    trainer_steps = planned - resumed_at
+    trainer_steps = wanted_steps - resumed_at
     run_steps = peer.steps - peer.steps_done
     # `round_s` is the length of a round by the clock, in seconds. With such rounds, the trainer
     # trains as long as the run lasts, so the numbers of steps do not matter.
     if peer.round_s:
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
-    elif planned and trainer_steps < run_steps:
+    elif wanted_steps and trainer_steps < run_steps:
         say(
             f"this trainer's own steps end after {max(0, trainer_steps)} of the run's {run_steps}"
             " remaining ones. It then waits for the joint model. To train on your data until the"
             f" end, {remedy.format(resumed_at + run_steps)}"
         )
-    elif planned and trainer_steps > run_steps:
+    elif wanted_steps and trainer_steps > run_steps:
         say(
             f"the run ends after {run_steps} of this trainer's {trainer_steps} steps; the"
             " schedule ends with it"

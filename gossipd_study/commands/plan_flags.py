@@ -7,7 +7,7 @@ import csv
 import sys
 from dataclasses import replace
 
-from gossipd_study.choices import CATEGORIES, NO_COLUMN, Plan
+from gossipd_study.choices import CATEGORIES, NO_COLUMN, AnalysisPlan
 
 MAX_ASKED_RECORDS = 1_000_000  # as statistics.least_records
 
@@ -86,12 +86,12 @@ def add_plan(init: argparse.ArgumentParser) -> None:
     )
 
 
-def plan_of(arguments: argparse.Namespace) -> Plan:
+def plan_of(arguments: argparse.Namespace) -> AnalysisPlan:
     """Collect the flags."""
     values: dict[str, list[str]] = {}
     for name, listed in arguments.values:
         values.setdefault(name, []).extend(listed)
-    return Plan(
+    return AnalysisPlan(
         compare=arguments.compare,
         arms=tuple(arguments.arms),
         references=dict(arguments.reference),
@@ -116,7 +116,7 @@ def check_plan(arguments: argparse.Namespace) -> None:
     plan = replace(plan, values={})
     if plan.entry == NO_COLUMN:  # a draft without statistics asks for it too
         plan = replace(plan, entry="")
-    if plan != Plan() and (not arguments.statistics or arguments.epsilon):
+    if plan != AnalysisPlan() and (not arguments.statistics or arguments.epsilon):
         sys.exit(
             "gossipd: --compare, --reference, --adjust, --regression, --exposure, --entry and"
             " --ask-least-records need --statistics, and no --epsilon"

@@ -9,7 +9,7 @@ from dataclasses import asdict, replace
 
 from gossipd.messages import Message
 from gossipd.printable import escaping, printable
-from gossipd_study.choices import Choices, Plan
+from gossipd_study.choices import AnalysisPlan, Choices
 from gossipd_study.drafts.check import check
 from gossipd_study.drafts.drafted_job import DraftedJob, draft_from_options
 from gossipd_study.drafts.options import DraftOptions, Notify
@@ -58,7 +58,7 @@ def draft_for(question: DraftJob, *, notify: Notify) -> DraftedJob:
     fields = asdict(question)
     fields["own"] = OwnTable(**question.own)
     fields["choices"] = Choices(**question.choices)
-    fields["plan"] = Plan(**question.plan)
+    fields["plan"] = AnalysisPlan(**question.plan)
     with _escaped_output():
         job = draft_from_options(DraftOptions(**fields), notify)
     text = job.text.encode(errors="backslashreplace").decode()  # a file's name may not be UTF-8

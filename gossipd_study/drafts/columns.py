@@ -31,7 +31,7 @@ from gossipd.inputs.columns import number, one_line
 from gossipd.inputs.units import is_unit
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
-from gossipd_study.choices import CHECKBOX, CODES, Choices, Plan
+from gossipd_study.choices import CHECKBOX, CODES, AnalysisPlan, Choices
 from gossipd_study.drafts.amounts import with_amounts
 from gossipd_study.drafts.cell_doubts import with_cell_doubts
 from gossipd_study.drafts.checkboxes import mark_checkboxes, with_answers
@@ -90,7 +90,7 @@ def drafted_columns(
     why_no_pictures: Message = NO_MESSAGE,
     is_study: bool = False,
     has_statistics: bool = False,
-    plan: Plan | None = None,
+    plan: AnalysisPlan | None = None,
 ) -> dict[str, Draft]:
     """Draft a job's columns, by their names.
 
@@ -103,7 +103,7 @@ def drafted_columns(
     What the job loses of the table is added to `account`. With `why_no_pictures`, columns of
     pictures are left out for that reason. Raises Unclear or ValueError."""
     account = account or Account()
-    plan = plan or Plan()
+    plan = plan or AnalysisPlan()
     _check_request(table, predict, kind, own, time=time, classes=classes)
     predict = [find_heading(table, typed) for typed in predict]
     choices = with_exact_headings(table, choices or Choices())
@@ -321,7 +321,7 @@ def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
     # A stop is a loss that would make the model wrong, such as all rows of one class.
     if fitted.stops:
         stops = [
-            stop.for_founder.prefixed(f"{stop.column}: ") for stop in fitted.stops[:MAX_SHOWN_STOPS]
+            stop.for_leader.prefixed(f"{stop.column}: ") for stop in fitted.stops[:MAX_SHOWN_STOPS]
         ]
         message = stops[0]
         for stop in stops[1:]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from gossipd.messages import Message
 from gossipd.tasks.withholding import MIN_RECORDS
-from gossipd_study.choices import Choices, Plan
+from gossipd_study.choices import AnalysisPlan, Choices
 from learner.job.columns import OwnTable
 
 # Special values of --base.
@@ -61,7 +61,7 @@ class DraftOptions:
     """False for a study with statistics and no model."""
     closed: bool = False
     """Whether only the `sites` train and get models and totals (`study.closed`)."""
-    plan: Plan = field(default_factory=Plan)
+    plan: AnalysisPlan = field(default_factory=AnalysisPlan)
     """What the `statistics` are to answer."""
 
     @property

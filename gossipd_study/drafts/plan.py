@@ -1,4 +1,4 @@
-"""Apply what the founder asks of a study's statistics (`Plan`) to the drafted columns.
+"""Apply what the founder asks of a study's statistics (`AnalysisPlan`) to the drafted columns.
 
 Rules kept here:
 - the compared column lists all its values (the *arms*), however few records have them. Only their
@@ -20,7 +20,7 @@ from functools import partial
 from gossipd.inputs.columns import MANY_BUCKETS, NUMBER, folded, yes_or_no
 from gossipd.messages import Message, Remedy
 from gossipd.tasks.scoring import event_of
-from gossipd_study.choices import NO_COLUMN, Plan
+from gossipd_study.choices import NO_COLUMN, AnalysisPlan
 from gossipd_study.drafts import meanings
 from gossipd_study.drafts.codebook import event_setting, read_as_listed_value
 from gossipd_study.drafts.column_draft import Draft
@@ -41,7 +41,7 @@ CONTROL = re.compile(
 )
 
 
-def with_headings(plan: Plan, table: Table) -> Plan:
+def with_headings(plan: AnalysisPlan, table: Table) -> AnalysisPlan:
     """Replace the typed names of columns by the table's headings. Raises Unclear."""
     plan = _renamed(plan, partial(find_heading, table))
     listed = {find_heading(table, typed): values for typed, values in plan.values.items()}
@@ -52,7 +52,7 @@ def with_headings(plan: Plan, table: Table) -> Plan:
     return plan
 
 
-def with_job_names(plan: Plan, drafts: Mapping[str, Draft]) -> Plan:
+def with_job_names(plan: AnalysisPlan, drafts: Mapping[str, Draft]) -> AnalysisPlan:
     """Replace the headings by the job's names. Raises Unclear if one is no usable input."""
     names = {drafted.heading: name for name, drafted in drafts.items()}
 
@@ -69,7 +69,7 @@ def with_job_names(plan: Plan, drafts: Mapping[str, Draft]) -> Plan:
     return _renamed(plan, job_name)
 
 
-def _renamed(plan: Plan, rename: Callable[[str], str]) -> Plan:
+def _renamed(plan: AnalysisPlan, rename: Callable[[str], str]) -> AnalysisPlan:
     names = {name: rename(name) for name in plan.columns}
     return replace(
         plan,
@@ -81,7 +81,7 @@ def _renamed(plan: Plan, rename: Callable[[str], str]) -> Plan:
     )
 
 
-def kinds_for(plan: Plan, table: Table) -> dict[str, str]:
+def kinds_for(plan: AnalysisPlan, table: Table) -> dict[str, str]:
     """Return the kinds of the columns whose values are compared or listed, by heading."""
     kinds = {}
     for heading in (plan.compare, *plan.references, *plan.values):
@@ -102,7 +102,7 @@ def values_in(cells: Cells, *, exact: bool = False) -> list[str]:
     return sorted(meanings.group_spellings(counts, exact=exact))
 
 
-def apply_roles(drafts: dict[str, Draft], table: Table, plan: Plan) -> None:
+def apply_roles(drafts: dict[str, Draft], table: Table, plan: AnalysisPlan) -> None:
     """List the founder's values and all arms, and let exposure and entry have any number.
 
     Raises Unclear."""

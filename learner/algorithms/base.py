@@ -9,10 +9,10 @@ algorithm's declared properties (`learner.job.algorithms`).
 
 Theory of operation. A round is `local`, an exchange, `mix`. `local` returns the peer's message,
 float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges a part of
-it (`message`, `learner.model.part`), computes W @ messages and passes the result to `receive`. All
-methods work on n stacked peers, [n, …]. So the same object serves a peer in the network (n = 1, it
-only knows its row of W) and the laboratory (all peers at once). Both call it through
-`learner.algorithms.round`.
+it (`message`, `learner.model.sent_values`), computes W @ messages and passes the result to
+`receive`. All methods work on n stacked peers, [n, …]. So the same object serves a peer in the
+network (n = 1, it only knows its row of W) and the laboratory (all peers at once). Both call it
+through `learner.algorithms.round`.
 
 Rules kept here:
 - an algorithm depends neither on the network nor on the laboratory, and treats each row separately;
@@ -41,7 +41,7 @@ from learner.job import settings as job
 from learner.job.fields import Field, Kind, exact
 from learner.job.references import check_tensor
 from learner.model.fragments import Fragments, Ranges, take_to_cpu
-from learner.model.part import Part
+from learner.model.sent_values import SentValues
 from learner.training.device import CPU
 from learner.training.evaluation import Evaluation
 from learner.training.local_training import LocalTraining, Progress
@@ -188,7 +188,7 @@ class Algorithm(abc.ABC):
         """How many values a round exchanges."""
         return self.part(1).values
 
-    def part(self, round: int) -> Part:
+    def part(self, round: int) -> SentValues:
         """Describe the part of a message that this round exchanges."""
         # A field's kind says what an exchange may do with it. ROUND values are only averaged as
         # they were sent. STATE values last, so their differences may be sent (see `takes_over`).
@@ -202,8 +202,8 @@ class Algorithm(abc.ABC):
         is_plain = self.settings.gossip.wire == "fp32" and fragments.count == 1
         # `sends_trained_part` is true if messages leave out the frozen weights.
         if is_plain and not self.settings.sends_trained_part and not fragments.personal:
-            return Part.whole(fragments, fields)
-        return Part.of(fragments, round, fields)
+            return SentValues.whole(fragments, fields)
+        return SentValues.of(fragments, round, fields)
 
     def as_message(self) -> Tensor:
         """The models as a message, float32 [n, m] on the CPU, if the algorithm sends one model."""

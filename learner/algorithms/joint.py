@@ -41,7 +41,7 @@ from learner.algorithms.scaffold_passes import CAP, KEPT, Vectors
 from learner.job.fields import Field
 from learner.kernels.blocks import ZEROS, Block, Blocks, Floats, Halves
 from learner.kernels.loading import kernels
-from learner.model.part import BUFFERS
+from learner.model.sent_values import BUFFERS
 from learner.training.local_training import CORRECTION_DTYPE
 
 T = TypeVar("T")
@@ -74,7 +74,7 @@ class JointMean(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Base:
+class Reference:
     """z + beta · momentum."""
 
     start: Floats
@@ -88,7 +88,7 @@ class Base:
 
     def values(self, block: Block) -> Floats:
         """Compute a block."""
-        return kernels.base_of(*self.terms(block))
+        return kernels.reference_of(*self.terms(block))
 
 
 def digest_of(memory: Memory) -> str:
@@ -107,11 +107,11 @@ class JointRound(Round):
         """The blocks of the exchanged weights."""
         return Blocks(self.tensor_sizes)
 
-    def base(self) -> Base:
+    def reference(self) -> Reference:
         """Return the base, until the joint model changes. The memory must have z."""
         memory = self.algorithm.memory
         momentum = self.blocks.array(memory["momentum"]) if self._beta else None
-        return Base(self.blocks.array(memory[START]), momentum, self._beta)
+        return Reference(self.blocks.array(memory[START]), momentum, self._beta)
 
     def use_state(self, state: Memory) -> None:
         """Replace the part of the memory that is the same at all members."""

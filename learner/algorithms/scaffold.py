@@ -61,7 +61,7 @@ from learner.job.damping import KINDS, SGD, Scaling
 from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT, TRAINED_MODEL, exact
 from learner.job.plans import overlap_share
 from learner.model.fragments import take_to_cpu
-from learner.model.part import Part
+from learner.model.sent_values import SentValues
 from learner.training.local_training import (
     Correction,
     CorrectsGradients,
@@ -122,12 +122,12 @@ class Scaffold(Algorithm):
         In a simulation of many peers, this counts for the first peer.
         """
 
-    def part(self, round: int) -> Part:
+    def part(self, round: int) -> SentValues:
         """Return the layout of a message: the model, the scalars, and the tracker."""
         # A derived class may add its own scalars, before the two that this class has.
         extra_scalars = map(exact, self.scalars[:-2])
         fields = [TRAINED_MODEL, *extra_scalars, HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT]
-        return Part.packed(self.fragments, fields)
+        return SentValues.packed(self.fragments, fields)
 
     def models(self, messages: Tensor) -> Tensor:
         """Return the exchanged weights and buffers, with which each message begins."""

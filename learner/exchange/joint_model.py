@@ -140,12 +140,12 @@ class JointModel:
         """
         state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
         self._ensure_start()
-        old_base = self.round.base()
+        old_reference = self.round.reference()
         remainder = self.remainder()
         self.round.use_state(state)
-        new_base = self.round.base()
+        new_reference = self.round.reference()
         for block in self.round.blocks:
-            move = new_base.values(block) - old_base.values(block)
+            move = new_reference.values(block) - old_reference.values(block)
             kernels.add_scaled(remainder[block.part], move, 1 - command.own_share)
         self._algorithm.memory[REMAINDER] = torch.from_numpy(remainder)[None]
         self._is_from_split = command.own_share > 0
@@ -156,13 +156,13 @@ class JointModel:
             return None
         weights = self.code.weights_in(message)
         bounds = self._bounds_of(weights)
-        base = self.round.base()
+        reference = self.round.reference()
         remainder = self.remainder()
 
         def change(block: Block) -> Floats:
             if bounds[HELD, block.tensor]:
                 return ZEROS[: block.size]
-            return kernels.change_of(weights(block), remainder[block.part], *base.terms(block))
+            return kernels.change_of(weights(block), remainder[block.part], *reference.terms(block))
 
         return self.code.encode(
             message,
@@ -217,8 +217,8 @@ class JointModel:
         blocks = self.round.blocks.sample(SAMPLED_VALUES // BLOCK_VALUES, BLOCK_VALUES)
         if not isinstance(message.weights, Decoded):
             return torch.cat([message.weights[block.part] for block in blocks])
-        base = self.round.base()
-        parts = [base.values(block) + message.changes.values(block) for block in blocks]
+        reference = self.round.reference()
+        parts = [reference.values(block) + message.changes.values(block) for block in blocks]
         return torch.from_numpy(numpy.concatenate(parts))
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
@@ -257,7 +257,7 @@ class _JointMean(Mean):
         self.is_new_model = ends_split or not self.is_of_changes
         if self.is_of_changes:
             self.remainder = joint.remainder()
-            self._base = joint.round.base()
+            self._reference = joint.round.reference()
             bounds = numpy.array([message.bounds for _, message in self.terms])
             self._low = bounds[:, LOW].min(0).tolist()
             self._high = bounds[:, HIGH].max(0).tolist()
@@ -275,11 +275,11 @@ class _JointMean(Mean):
 
     def _add_changes(self, block: Block, weights: Floats) -> None:
         """Overwrite this peer's weights with the next joint ones."""
-        base = self._base.values(block)
-        start = self._base.start[block.part]
+        reference = self._reference.values(block)
+        start = self._reference.start[block.part]
         terms = list(zip(self.terms, self._held[block.tensor], strict=True))
         if self.is_own_counted:
-            self._keep_remainder(block, weights, base)
+            self._keep_remainder(block, weights, reference)
         if all(is_held for _, is_held in terms):
             weights[:] = start
             return
@@ -287,24 +287,24 @@ class _JointMean(Mean):
         weights.fill(0)
         for (share, message), is_held in terms:
             if is_held:  # the script has not followed the lookahead there
-                kernels.add_scaled(weights, start - base, share)
+                kernels.add_scaled(weights, start - reference, share)
             else:
-                message.changes.add_to(weights, block, share, base)
+                message.changes.add_to(weights, block, share, reference)
 
         # The sum has errors of compression and of rounding. Restore what holds at all members.
         if any(message.changes.has_marks(block) for _, message in self.terms):
             models = [
-                start if is_held else base + message.changes.values(block, base)
+                start if is_held else reference + message.changes.values(block, reference)
                 for (_, message), is_held in terms
             ]
-            numpy.copyto(weights, -base, where=~numpy.any(models, axis=0))
-        kernels.add_within(weights, base, self._low[block.tensor], self._high[block.tensor])
+            numpy.copyto(weights, -reference, where=~numpy.any(models, axis=0))
+        kernels.add_within(weights, reference, self._low[block.tensor], self._high[block.tensor])
 
-    def _keep_remainder(self, block: Block, weights: Floats, base: Floats) -> None:
+    def _keep_remainder(self, block: Block, weights: Floats, reference: Floats) -> None:
         remainder = self.remainder[block.part]
         assert self.own.bounds is not None
         if self.own.bounds[HELD, block.tensor]:
             remainder.fill(0)
         else:
-            kernels.keep_change(weights, remainder, base)
-            self.own.changes.add_to(remainder, block, -1.0, base)
+            kernels.keep_change(weights, remainder, reference)
+            self.own.changes.add_to(remainder, block, -1.0, reference)

@@ -72,17 +72,17 @@ class Decoded:
     units: Sequence[float]
     streams: Sequence[tuple[Bytes, Levels]]
 
-    def values(self, block: Block, base: Floats = ZEROS) -> Floats:
+    def values(self, block: Block, reference: Floats = ZEROS) -> Floats:
         """Decode a block, or its beginning."""
         values = numpy.zeros(block.size, numpy.float32)
-        self.add_to(values, block, 1.0, base)
+        self.add_to(values, block, 1.0, reference)
         return values
 
-    def add_to(self, total: Floats, block: Block, share: float, base: Floats = ZEROS) -> None:
+    def add_to(self, total: Floats, block: Block, share: float, reference: Floats = ZEROS) -> None:
         """Add `share` times those values to `total`."""
         quads, escaped = self.streams[block.index]
         unit = self.units[block.tensor]
-        kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, base, share)
+        kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, reference, share)
 
     def has_marks(self, block: Block) -> bool:
         """Whether a weight of the block has become zero."""

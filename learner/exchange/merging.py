@@ -35,7 +35,7 @@ from learner.training.local_training import LocalTraining
 
 # A sketch projects the model on cosine waves. These are their frequencies, in radians for each
 # value. They are irrational multiples of 2π, so no wave repeats.
-TURNS = tuple(2 * math.pi * math.modf(math.sqrt(prime))[0] for prime in (2, 3, 5, 7))
+FREQUENCIES = tuple(2 * math.pi * math.modf(math.sqrt(prime))[0] for prime in (2, 3, 5, 7))
 PIECE_VALUES = 1 << 16
 WAVE_VALUES = 1 << 13  # eight waves of this length stay in the processor's cache
 
@@ -124,16 +124,16 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     differ about as much as the models do, relative to their norm."""
     length = exact_norm(model)
     if not length:
-        return (0.0,) * len(TURNS)
+        return (0.0,) * len(FREQUENCIES)
     # cos(a + b) = cos a cos b − sin a sin b, so the waves of the first piece serve for all pieces.
-    turns = torch.tensor(TURNS, dtype=torch.float64)
-    angles = turns[:, None] * torch.arange(min(len(model), WAVE_VALUES))
+    frequencies = torch.tensor(FREQUENCIES, dtype=torch.float64)
+    angles = frequencies[:, None] * torch.arange(min(len(model), WAVE_VALUES))
     waves = torch.cat([angles.cos(), angles.sin()])
     pieces = torch.split(model, WAVE_VALUES)
     sums = torch.empty(len(pieces), len(waves), dtype=torch.float64)
     for row, piece in zip(sums, pieces, strict=True):
         torch.mv(waves[:, : len(piece)], piece.double(), out=row)
     by_cosines, by_sines = sums.chunk(2, dim=1)
-    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * turns
+    shifts = torch.arange(0, len(model), WAVE_VALUES)[:, None] * frequencies
     total = (shifts.cos() * by_cosines - shifts.sin() * by_sines).sum(dim=0)
     return tuple((total / length).tolist())

@@ -110,7 +110,7 @@ class NeighbourCopies:
         if copy is not None and copy.name == name:
             return copy
         if name and name == self._joint.digest:
-            return _Copy(self._copy_of(self._joint.round.base().values), name)
+            return _Copy(self._copy_of(self._joint.round.reference().values), name)
         return None
 
     def _updated(self, sent: Arrival, message: Message) -> _Copy | None:

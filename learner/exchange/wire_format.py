@@ -1,9 +1,9 @@
 """Converts a message to the bytes that cross the network, and back.
 
 A *message* is the vector of m values that a peer sends in a round. It consists of *fields*, such as
-the weights, the BatchNorm buffers or a scalar; a `Part` lists them. The bytes are these fields, one
-after the other, without a header. A *payload* is the bytes of one or more messages, as the daemon
-passes them to the learner.
+the weights, the BatchNorm buffers or a scalar; a `SentValues` lists them. The bytes are these
+fields, one after the other, without a header. A *payload* is the bytes of one or more messages, as
+the daemon passes them to the learner.
 
 A field has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`. Successive
 fields with the same codec are encoded together, so one block of int8 can span two fields.
@@ -28,14 +28,14 @@ from learner.errors import LearnerError
 from learner.exchange.codecs import CODECS, Codec, Origin
 from learner.job.fields import MODEL
 from learner.model.fragments import Fragments
-from learner.model.part import Part
+from learner.model.sent_values import SentValues
 from learner.protocol.channel import Buffer, Received
 
 
 class WireFormat:
     """The format of a job's messages, float32 [m] each."""
 
-    def __init__(self, wire: str, part: Part, *, seed: int) -> None:
+    def __init__(self, wire: str, part: SentValues, *, seed: int) -> None:
         """`wire` is "fp32", "bf16" or "int8"."""
         self._values = part.values
         self._seed = seed
@@ -57,7 +57,7 @@ class WireFormat:
     @classmethod
     def of_model(cls, wire: str, values: int, *, exact: int, seed: int) -> WireFormat:
         """The format of one model, whose last `exact` values are averaged buffers."""
-        return cls(wire, Part.packed(Fragments(1, values - exact, exact), [MODEL]), seed=seed)
+        return cls(wire, SentValues.packed(Fragments(1, values - exact, exact), [MODEL]), seed=seed)
 
     @torch.inference_mode()
     def encode(

@@ -54,17 +54,20 @@ def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None
     known = {
         member: state
         for member, state in states.items()
-        if state.base == own.base or (member in own.partners and me in state.partners)
+        if state.reference_digest == own.reference_digest
+        or (member in own.partners and me in state.partners)
     }
     return _agreement_of(known)
 
 
 def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
-    counts = Counter(state.base for state in states.values() if state.base)
+    counts = Counter(state.reference_digest for state in states.values() if state.reference_digest)
     largest = [digest for digest in counts if counts[digest] == max(counts.values()) > 1]
     if len(largest) != 1:
         return None
-    holders = frozenset(member for member in states if states[member].base == largest[0])
+    holders = frozenset(
+        member for member in states if states[member].reference_digest == largest[0]
+    )
     differing = frozenset(states) - holders
     # One faulty holder must not keep a member out: a refusal needs a majority, and a list of
     # partners without any holder is ignored.

@@ -5,8 +5,8 @@ scalars, such as the model or a *tracker* (an estimate of the mean gradient of a
 fields, the job's checks derive which other settings an algorithm supports. For example, a round may
 send only a *fragment* of the model, or leave out *personal layers*.
 
-`learner.model.part` gives the fields their places in a message, and `learner.exchange.wire_format`
-encodes them.
+`learner.model.sent_values` gives the fields their places in a message, and
+`learner.exchange.wire_format` encodes them.
 """
 
 from __future__ import annotations

@@ -68,7 +68,9 @@ class Decision:
     def needs_kernels(self, *, is_with_all: bool) -> bool:
         """Whether this exchange may be more than plain gossip. A neighbour that plans for itself
         may send changes of a common first model, unannounced."""
-        may_get_changes = not is_with_all and self.own is not None and bool(self.own.base)
+        may_get_changes = (
+            not is_with_all and self.own is not None and bool(self.own.reference_digest)
+        )
         return self.form != Whole() or self.keeps_copies or may_get_changes
 
     def as_plain_gossip(self) -> Decision:

@@ -34,7 +34,7 @@ class MemberState:
 
     round: int
     overlap: int
-    base: str
+    reference_digest: str
     group: int
     follows_plan: bool
     copies: Mapping[str, str]
@@ -48,7 +48,7 @@ class MemberState:
 
     def copy_of(self, member: str) -> str:
         """Name the kept copy of a member's weights. The joint model stands in for a missing one."""
-        return self.copies.get(member, self.base)
+        return self.copies.get(member, self.reference_digest)
 
 
 def has_impossible_times(member: str, states: Mapping[str, MemberState]) -> bool:

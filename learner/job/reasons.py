@@ -19,7 +19,7 @@ FAILED = "failed"
 NO_SCRIPT = "no-script"
 NO_PART = "no-part"
 ENDED = "ended"
-TURN = "turn"
+TIME_SLICE = "turn"
 NO_DATA = "no-data"
 UNREADABLE = "unreadable"
 MODEL = "model"
@@ -39,7 +39,7 @@ TEXTS = {
     ENDED: "its training script has ended, and its last model is mixed",
     CODE: "its owner has not allowed the code or files that the job uses",
     PRIVACY: "its owner takes part in private jobs only",
-    TURN: "it trains another job now, and this one in turn",
+    TIME_SLICE: "it trains another job now, and this one in turn",
     NO_PART: "all parts of the shared data set are taken",
     NO_DATA: "it has no data for this job",
     UNREADABLE: "its data cannot be read",

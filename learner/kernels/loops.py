@@ -182,7 +182,7 @@ def has_marks(escaped: Levels) -> bool:
 
 @kernel
 def add_decoded(
-    total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, base: Floats, share: float
+    total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, reference: Floats, share: float
 ) -> None:
     """Add share · level · unit to `total`, and −share · base for a mark. `quads` must cover
     `total`, and `escaped` must have at least the length `count_escapes`."""
@@ -204,7 +204,7 @@ def add_decoded(
             count += 1
     if has_marks(escaped):
         for i in range(len(total)):
-            total[i] += (-base[i] if levels[i] == MARK else float32(levels[i]) * unit) * share
+            total[i] += (-reference[i] if levels[i] == MARK else float32(levels[i]) * unit) * share
     else:
         for i in range(len(total)):
             total[i] += float32(levels[i]) * unit * share
@@ -218,10 +218,10 @@ def add_scaled(total: FloatsOut, values: Floats, share: float) -> None:
 
 
 @kernel
-def add_within(total: FloatsOut, base: Floats, low: float, high: float) -> None:
-    """Add `base` to `total`, and clamp the result."""
+def add_within(total: FloatsOut, reference: Floats, low: float, high: float) -> None:
+    """Add `reference` to `total`, and clamp the result."""
     for i in range(len(total)):
-        value = total[i] + base[i]
+        value = total[i] + reference[i]
         value = low if value < low else value
         total[i] = high if value > high else value
 
@@ -230,24 +230,24 @@ def add_within(total: FloatsOut, base: Floats, low: float, high: float) -> None:
 
 
 @inner
-def _base(start: Any, momentum: Any, beta: float) -> Any:
+def _reference(start: Any, momentum: Any, beta: float) -> Any:
     """Return start + beta · momentum, with the product in bfloat16, as the steps get it."""
     return start + _wide(_narrow(_wide(momentum) * beta))
 
 
 @inner
-def _change(weight: Any, remainder: Any, base: Any) -> Any:
+def _change(weight: Any, remainder: Any, reference: Any) -> Any:
     """Return weight + remainder − base. A zero gets no remainder: it may have been pruned."""
-    return (weight + remainder if weight != ZERO else ZERO) - base
+    return (weight + remainder if weight != ZERO else ZERO) - reference
 
 
 @kernel
-def base_of(start: Floats, momentum: Halves, beta: float) -> Floats:
+def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
     """Return the base."""
-    base = numpy.empty(len(start), float32)
+    reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
-        base[i] = _base(start[i], momentum[i], beta)
-    return base
+        reference[i] = _reference(start[i], momentum[i], beta)
+    return reference
 
 
 @kernel
@@ -257,15 +257,15 @@ def change_of(
     """Return the change that is to be sent."""
     change = numpy.empty(len(weights), float32)
     for i in range(len(weights)):
-        change[i] = _change(weights[i], remainder[i], _base(start[i], momentum[i], beta))
+        change[i] = _change(weights[i], remainder[i], _reference(start[i], momentum[i], beta))
     return change
 
 
 @kernel
-def keep_change(weights: Floats, remainder: FloatsOut, base: Floats) -> None:
+def keep_change(weights: Floats, remainder: FloatsOut, reference: Floats) -> None:
     """Overwrite the remainder with that change."""
     for i in range(len(weights)):
-        remainder[i] = _change(weights[i], remainder[i], base[i])
+        remainder[i] = _change(weights[i], remainder[i], reference[i])
 
 
 @kernel

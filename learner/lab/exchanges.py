@@ -87,7 +87,7 @@ class RealExchanges(Lockstep):
 
     @cached_property
     def _peers(self) -> list[_Peer]:
-        return [_Peer(number, group) for number, group in enumerate(self.groups)]
+        return [_Peer(number, group) for number, group in enumerate(self.peer_batches)]
 
     def step(self) -> None:
         """Do one round. A peer trains and exchanges only if its turn ends with this round."""
@@ -116,7 +116,7 @@ class RealExchanges(Lockstep):
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
         """A peer that joins or returns has a new daemon and a new learner."""
         super()._bootstrap(peer, newcomers)
-        self._peers[peer] = _Peer(peer, self.groups[peer])
+        self._peers[peer] = _Peer(peer, self.peer_batches[peer])
         self._peers[peer].exchange.on_model_replaced()
         self._peers[peer].history.on_model_replaced(self.round - 1)
         self._peers[peer].begin_turn(self.round)

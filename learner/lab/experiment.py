@@ -415,14 +415,14 @@ def _check(experiment: Experiment, source: str) -> list[Problem]:
     return problems
 
 
-def _merged(base: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
+def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
     """Merge two nested tables. Where both have a value, that of `over` is taken."""
     both = {
-        key: _merged(base[key], value)
+        key: _merged(below[key], value)
         for key, value in over.items()
-        if isinstance(value, dict) and isinstance(base.get(key), dict)
+        if isinstance(value, dict) and isinstance(below.get(key), dict)
     }
-    return {**base, **over, **both}
+    return {**below, **over, **both}
 
 
 def _with_value(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:

@@ -13,7 +13,7 @@ Other terms:
 - a *slow line* is a connection on which one transfer takes longer than a round;
 - some compressions, such as *top-k*, send only the largest changes. The receivers add them to their
   *public copy* of the sender's message, and mix these copies;
-- `round_of(group)` runs the phases of a round for a group: `snapshot` trains and returns the
+- `round_of(batch)` runs the phases of a round for a group: `snapshot` trains and returns the
   messages, and `apply` updates the models from the mixed messages.
 
 Rules kept here:
@@ -102,9 +102,9 @@ class Lockstep:
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
-        self.groups = [algorithms.build(trainer, job) for trainer in trainers]
+        self.peer_batches = [algorithms.build(trainer, job) for trainer in trainers]
         # With training.round_s, this sets how many steps each peer takes.
-        self.paces = Paces(job, self.groups, conditions.work, alone=alone)
+        self.paces = Paces(job, self.peer_batches, conditions.work, alone=alone)
         # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
         self._inboxes = Inboxes(liars, len(parts))  # adds the forged messages
@@ -119,7 +119,7 @@ class Lockstep:
         self._top_k: TopK | None = None  # the compression, once changes have been sent
         self._copies: dict[int, Copy] = {}  # each peer's public copy, if it sends changes
         if job.gossip.wire == "sparse":  # this compression starts its copies from the initial model
-            initial = torch.cat([group.as_message() for group in self.groups])
+            initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
         # Keeps the numbers of records that the peers know of each other.
@@ -162,19 +162,26 @@ class Lockstep:
     judged = measured  # the former name, for programs that use it
 
     @property
+    def groups(self) -> list[Algorithm]:
+        """The former name of `peer_batches`, for programs that use it."""
+        return self.peer_batches
+
+    @property
     def x(self) -> Tensor:
         """All models, float32 [n, d] on the CPU."""
-        return self._stacked([group.x.cpu() for group in self.groups])
+        return self._stacked([batch.x.cpu() for batch in self.peer_batches])
 
     @property
     def shared(self) -> Tensor:
         """All models without their personal layers, which are the layers that are not exchanged."""
-        return take(self.x, self.groups[0].shared_ranges) if self._job.model.personal else self.x
+        return (
+            take(self.x, self.peer_batches[0].shared_ranges) if self._job.model.personal else self.x
+        )
 
     @property
     def vectors_sent(self) -> int:
         """The length of a message, in models."""
-        return len(self.groups[0].exchanged)
+        return len(self.peer_batches[0].exchanged)
 
     def step(self) -> None:
         """Do one round. Raises LearnerError (model) if training diverges."""
@@ -185,7 +192,7 @@ class Lockstep:
         self._complete_exchanges()
         # 2. The present peers train.
         self.paces.before(self.round, self._sites)
-        presence = self._groups_and_presence(self.present)
+        presence = self._batches_and_presence(self.present)
         message = self._train(presence)
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
@@ -203,12 +210,12 @@ class Lockstep:
             self._slow_lines.begin(self.round, self._weights.at(self.round), message)
         # 4. The present peers apply their mixed messages. With training.delay, they first take the
         # steps that a real peer would take during the exchange.
-        for (group, is_present), rows in zip(presence, self._by_group(mixed), strict=True):
+        for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
                 if self._job.runs_ahead(self.round):
-                    round_of(group).overlap()
-                round_of(group).apply(rows)
-                group.trainer.check()
+                    round_of(batch).overlap()
+                round_of(batch).apply(rows)
+                batch.trainer.check()
         self._take_losses()
         for peer in self.present:
             self._rounds_done[peer] += 1
@@ -217,8 +224,8 @@ class Lockstep:
         """Call the `finish` hook of the present peers' algorithm, after the last round. Returns
         whether the algorithm has such a hook.
         """
-        presence = self._groups_and_presence(self.present)
-        called = [finish(group, self.round) for group, is_present in presence if is_present]
+        presence = self._batches_and_presence(self.present)
+        called = [finish(batch, self.round) for batch, is_present in presence if is_present]
         return any(called)
 
     def merge(self) -> int:
@@ -230,7 +237,7 @@ class Lockstep:
             self._masses = [float(self._sites.of(peer)) for peer in range(self.count)]
         # From now on the peers do not train; the algorithm `Consensus` only averages.
         job = self._job = merging_job(self._job)
-        self.groups = [Consensus(group.trainer, job) for group in self.groups]
+        self.peer_batches = [Consensus(batch.trainer, job) for batch in self.peer_batches]
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
         if self._mixes_per_peer:
@@ -250,8 +257,8 @@ class Lockstep:
             sent = self._as_sent(message)
             # As in a round, each peer adds back what the compression has removed.
             mixed = self._mixed(sent) + (message - sent)
-            for group, rows in zip(self.groups, self._by_group(mixed), strict=True):
-                group.trainer.put(rows, group.shared_ranges)
+            for batch, rows in zip(self.peer_batches, self._by_batch(mixed), strict=True):
+                batch.trainer.put(rows, batch.shared_ranges)
             sent_models += sum(map(len, self._weights.at(number).rows))
         return math.ceil(sent_models / len(self.present))
 
@@ -259,35 +266,35 @@ class Lockstep:
         """Evaluate each peer's model on the held-out samples. The list is empty if there are no
         such samples. With `keeps`, the evaluations keep their predictions.
         """
-        by_group = self.for_each(
-            lambda group: group.evaluate(self.dataset, keeps=keeps), self.groups
+        by_batch = self.for_each(
+            lambda batch: batch.evaluate(self.dataset, keeps=keeps), self.peer_batches
         )
-        return [evaluation for evaluations in by_group for evaluation in evaluations]
+        return [evaluation for evaluations in by_batch for evaluation in evaluations]
 
     def _train(self, presence: list[tuple[Algorithm, bool]]) -> Tensor:
         """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
         absent peers. `presence` has each group, and whether it is present.
         """
-        for group, is_present in presence:
+        for batch, is_present in presence:
             if is_present:
-                self._sites.tell(group.trainer)
+                self._sites.tell(batch.trainer)
                 # In a round that `rests`, the peers take no steps and only mix.
-                group.trainer.begin(self.round, rests=self._job.rests(self.round))
+                batch.trainer.begin(self.round, rests=self._job.rests(self.round))
         return self._stacked(list(self.for_each(self._messages_of, presence)))
 
-    def _messages_of(self, group_and_presence: tuple[Algorithm, bool]) -> Tensor:
+    def _messages_of(self, batch_and_presence: tuple[Algorithm, bool]) -> Tensor:
         """Let one group train, and return its peers' messages."""
-        group, is_present = group_and_presence
+        batch, is_present = batch_and_presence
         if not is_present:
-            return self._blank(group)
-        return dense(round_of(group).snapshot(self.round), group.message_values)
+            return self._blank(batch)
+        return dense(round_of(batch).snapshot(self.round), batch.message_values)
 
     def _complete_exchanges(self) -> None:
         """Apply the exchanges over slow lines whose transfers have ended."""
         done = self._slow_lines.completed(self.round, self.present)
         if not done:
             return
-        own_messages = torch.zeros(self.count, self.groups[0].message_values)
+        own_messages = torch.zeros(self.count, self.peer_batches[0].message_values)
         partner_messages = own_messages.clone()
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         shares = torch.zeros(self.count, 1)
@@ -301,10 +308,12 @@ class Lockstep:
                 sizes.flip(0) / sizes.sum() if weighs_records(self._job) else 0.5
             )
         rows = zip(
-            self.groups, *map(self._by_group, (shares, own_messages, partner_messages)), strict=True
+            self.peer_batches,
+            *map(self._by_batch, (shares, own_messages, partner_messages)),
+            strict=True,
         )
-        for group, share, own, other in rows:
-            round_of(group).apply_late(share, own, other)
+        for batch, share, own, other in rows:
+            round_of(batch).apply_late(share, own, other)
 
     def _apply_churn(self) -> None:
         """Let the peers join and leave that the conditions schedule for this round."""
@@ -317,11 +326,11 @@ class Lockstep:
         self._weights.set_present(self.present)
         if not self._alone:
             self._sites.add(joined, self._weights)
-        for group, is_present in self._groups_and_presence(self.present):
+        for batch, is_present in self._batches_and_presence(self.present):
             if is_present:
                 # Reset any state whose sum over all peers must stay constant, such as the trackers
                 # of gradient tracking.
-                group.restart()
+                batch.restart()
         for peer in joined:
             self._copies.pop(peer, None)
             self._bootstrap(peer, set(joined))
@@ -348,22 +357,22 @@ class Lockstep:
         # With differential privacy, peers do not reveal their numbers of samples.
         samples = [0] * self.count if self._job.privacy.active else self._samples
         weights = [max(1, samples[o]) * (1.0 + self._rounds_done[o]) for o in donors]
-        group = self.groups[peer]
+        batch = self.peer_batches[peer]
         average = average_of(self.shared[donors], weights, robust)[None]
-        group.trainer.put(average, group.shared_ranges)
-        group.forget()  # the algorithm's and the optimizer's state belong to the old model
+        batch.trainer.put(average, batch.shared_ranges)
+        batch.forget()  # the algorithm's and the optimizer's state belong to the old model
         self._rounds_done[peer] = max(self._rounds_done[other] for other in donors)
 
-    def _groups_and_presence(self, peers: Collection[int]) -> list[tuple[Algorithm, bool]]:
+    def _batches_and_presence(self, peers: Collection[int]) -> list[tuple[Algorithm, bool]]:
         """Pair each group with whether its peer is among `peers`."""
-        if len(self.groups) < self.count:  # all peers are in one group, and there is no churn
-            return [(group, True) for group in self.groups]
+        if len(self.peer_batches) < self.count:  # all peers are in one group, and there is no churn
+            return [(batch, True) for batch in self.peer_batches]
         present = set(peers)
-        return [(group, peer in present) for peer, group in enumerate(self.groups)]
+        return [(batch, peer in present) for peer, batch in enumerate(self.peer_batches)]
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """Return the messages as they arrive, after the compression of `gossip.wire`."""
-        part = self.groups[0].part(1)  # describes the fields of a message, as of round 1
+        part = self.peer_batches[0].part(1)  # describes the fields of a message, as of round 1
         gossip = self._job.gossip
         if gossip.sends_changes:
             return self._as_copied(messages, part.exact)
@@ -394,13 +403,13 @@ class Lockstep:
             sent[peer] = self._copies[peer].values
         return sent
 
-    def _blank(self, group: Algorithm) -> Tensor:
+    def _blank(self, batch: Algorithm) -> Tensor:
         """Return the messages of an absent group, which are zeros."""
-        return torch.zeros(len(group.trainer), group.message_values)
+        return torch.zeros(len(batch.trainer), batch.message_values)
 
     def _mixed(self, message: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
-        algorithm = self.groups[0]
+        algorithm = self.peer_batches[0]
         # `planned` has the weights of all exchanges, and `remaining` of those that take place.
         planned = self._weights.at(self._matrix_number)
         for peer, row in enumerate(planned.rows):
@@ -475,13 +484,13 @@ class Lockstep:
         """Let the algorithm change the mixing matrix. It decides by the *scalars*, single numbers
         that each peer appends to its message.
         """
-        scalars = message[:, -len(self.groups[0].scalars) :]
+        scalars = message[:, -len(self.peer_batches[0].scalars) :]
         dense_matrix = (matrix.to_dense() if matrix.layout != torch.strided else matrix).double()
-        presence = self._groups_and_presence(self.present)
+        presence = self._batches_and_presence(self.present)
         new_rows = [
-            group.weigh(rows, scalars) if is_present else rows
-            for (group, is_present), rows in zip(
-                presence, self._by_group(dense_matrix), strict=True
+            batch.weigh(rows, scalars) if is_present else rows
+            for (batch, is_present), rows in zip(
+                presence, self._by_batch(dense_matrix), strict=True
             )
         ]
         return torch.cat(new_rows).to(message.dtype)
@@ -489,19 +498,19 @@ class Lockstep:
     def _take_losses(self) -> None:
         """Store each peer's training loss of this round in `losses`."""
         start = 0
-        for group in self.groups:
-            progress = group.take_progress()
+        for batch in self.peer_batches:
+            progress = batch.take_progress()
             if progress.losses is not None:
                 self.losses[start : start + len(progress.losses)] = progress.losses.tolist()
-            start += len(group.trainer)
+            start += len(batch.trainer)
 
     def _stacked(self, rows: list[Tensor]) -> Tensor:
         """Join the groups' rows into one matrix with a row for each peer."""
         return rows[0] if len(rows) == 1 else torch.cat(rows)
 
-    def _by_group(self, rows: Tensor) -> tuple[Tensor, ...]:
+    def _by_batch(self, rows: Tensor) -> tuple[Tensor, ...]:
         """Split a matrix into views of each group's rows. This is the inverse of `_stacked`."""
-        return torch.split(rows, [len(group.trainer) for group in self.groups])
+        return torch.split(rows, [len(batch.trainer) for batch in self.peer_batches])
 
 
 def distance(x: Tensor) -> float | None:

@@ -78,7 +78,7 @@ class MaskedSums(Lockstep):
             device=device,
         )
         self._conditions = conditions
-        self._values = JointValues(self.groups[0])  # selects the values that go into a sum
+        self._values = JointValues(self.peer_batches[0])  # selects the values that go into a sum
         self._joint = self._values.take(self.x)[0].clone()
         self._known_members = set(self.present)  # all peers that have been present so far
         # The round that the schedule of the conditions has reached. It is ahead of `round` after
@@ -138,14 +138,14 @@ class MaskedSums(Lockstep):
         self.paces.before(self.round, self._sites)
         # Keep the state from before the training, to restore the peers that are left out of the
         # sum.
-        starts = [(group.x.to(CPU, copy=True), dict(group.memory)) for group in self.groups]
-        message = self._train(self._groups_and_presence(side))
+        starts = [(batch.x.to(CPU, copy=True), dict(batch.memory)) for batch in self.peer_batches]
+        message = self._train(self._batches_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
         punctual = set(side) - self._faults.late()
         self.group = self._group_of(punctual) or self._group_of(side)
         mixed = self._add_mean(message) if self.group else message
-        rows = self._by_group(mixed)
-        for peer, (algorithm, is_in_sum) in enumerate(self._groups_and_presence(self.group)):
+        rows = self._by_batch(mixed)
+        for peer, (algorithm, is_in_sum) in enumerate(self._batches_and_presence(self.group)):
             start, memory = starts[peer]
             if is_in_sum:
                 round_of(algorithm).apply(rows[peer])
@@ -170,7 +170,7 @@ class MaskedSums(Lockstep):
 
     def _why_update_repeats(self, peer: int) -> str:
         """Say why this peer's update would repeat, or return '' if it would not."""
-        trainer = self.groups[peer].trainer
+        trainer = self.peer_batches[peer].trainer
         return why_repeated(self._job, records=trainer.samples[0], drawn=trainer.drawn)
 
     def _add_mean(self, messages: Tensor) -> Tensor:
@@ -215,7 +215,7 @@ class MaskedSums(Lockstep):
         """
         for peer in peers:
             if self._rounds_done[peer] != round:
-                algorithm = self.groups[peer]
+                algorithm = self.peer_batches[peer]
                 algorithm.trainer.put(self._joint[None], algorithm.fragments.ranges(1))
                 algorithm.forget()
                 self._rounds_done[peer] = round

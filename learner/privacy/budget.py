@@ -60,7 +60,7 @@ class Budget:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class NoiseSchedule:
     """The noise of a run, its rate, and how many of the wanted steps the budgets afford."""
 
     noise: float
@@ -99,7 +99,7 @@ def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> flo
         return min(bound, float(numerical_accountant.get_epsilon(delta=delta)))
 
 
-def plan(
+def noise_schedule(
     privacy: Privacy,
     *,
     rate: float,
@@ -108,7 +108,7 @@ def plan(
     of_run: Sequence[Steps] = (),
     of_others: Sequence[Steps] = (),
     owner: Budget | None = None,
-) -> Plan:
+) -> NoiseSchedule:
     """Find the smallest noise with which `steps` more steps fit both budgets.
 
     `of_run` has this run's earlier steps, which count for both budgets. `of_others` has the steps
@@ -128,12 +128,12 @@ def plan(
     if of_run:
         noise = of_run[-1].noise
         if fits(noise, steps):
-            return Plan(noise, rate, steps)
+            return NoiseSchedule(noise, rate, steps)
         rounds = most(lambda count: fits(noise, every * count), steps // every)
-        return Plan(noise, rate, every * rounds)
+        return NoiseSchedule(noise, rate, every * rounds)
     # A new run. If even the largest noise does not fit, no step is affordable.
     if not fits(MAX_NOISE, steps):
-        return Plan(MAX_NOISE, rate, 0)
+        return NoiseSchedule(MAX_NOISE, rate, 0)
     # Halve the noise while it still fits, and then bisect on a logarithmic scale. The search comes
     # from above, because computing ε for small noise and many steps takes much memory.
     high = MAX_NOISE
@@ -143,10 +143,10 @@ def plan(
     while high / low > PRECISION:
         middle = (low * high) ** 0.5
         low, high = (low, middle) if fits(middle, steps) else (middle, high)
-    return Plan(high, rate, steps)
+    return NoiseSchedule(high, rate, steps)
 
 
-def planned(job: Job, records: int) -> Plan:
+def job_noise_schedule(job: Job, records: int) -> NoiseSchedule:
     """Plan a whole job for a peer with this number of records. Raises LearnerError (job)."""
     training = job.training
     rate = min(1.0, training.batch_size / records)
@@ -154,7 +154,7 @@ def planned(job: Job, records: int) -> Plan:
     per_round = training.local_epochs * max(1, round(1 / rate)) or training.local_steps
     # The last `settle` rounds only average the models, and take no steps.
     rounds = training.rounds - job.privacy.settle
-    return plan(job.privacy, rate=rate, steps=rounds * per_round)
+    return noise_schedule(job.privacy, rate=rate, steps=rounds * per_round)
 
 
 def noise_of_one_step(epsilon: float, delta: float) -> float:

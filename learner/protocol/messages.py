@@ -43,9 +43,9 @@ from learner.protocol.privacy import (
     Attack,
     Attacked,
     CountPrivacy,
-    PlanPrivacy,
+    NoiseScheduled,
     PrivacyCounted,
-    PrivacyPlanned,
+    ScheduleNoise,
 )
 from learner.protocol.records import CompareRecords, Difference, RecordsCompared
 from learner.protocol.rounds import (
@@ -131,10 +131,9 @@ __all__ = [
     "Mix",
     "Mixed",
     "ModelHashed",
+    "NoiseScheduled",
     "OfferMerge",
-    "PlanPrivacy",
     "PrivacyCounted",
-    "PrivacyPlanned",
     "RanAhead",
     "ReadRows",
     "Reply",
@@ -142,6 +141,7 @@ __all__ = [
     "RunAhead",
     "RunLocal",
     "SaveCheckpoint",
+    "ScheduleNoise",
     "Scores",
     "ScriptAttached",
     "ScriptTold",
@@ -189,13 +189,14 @@ class Failed:
 
 Command = (
     Configure | RunLocal | GoOn | Mix | Meet | Bootstrap | Snapshot | Evaluate | Export | Import
-    | SaveCheckpoint | AwaitScript | TellScript | PlanPrivacy | Attack | OfferMerge | Merge | Judge
-    | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute | TakeTotal
-    | CompareRecords | MeanCommand | Encode | LoadKernels | GiveJointState | TakeJointState
+    | SaveCheckpoint | AwaitScript | TellScript | ScheduleNoise | Attack | OfferMerge | Merge
+    | Judge | RunAhead | Finish | HashModel | CountPrivacy | SumCommand | ReadRows | Compute
+    | TakeTotal | CompareRecords | MeanCommand | Encode | LoadKernels | GiveJointState
+    | TakeJointState
 )  # fmt: skip
 Reply = (
     Configured | LocalDone | Working | Mixed | Met | Bootstrapped | SnapshotTaken | Evaluated
-    | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | PrivacyPlanned
+    | Exported | Imported | CheckpointSaved | ScriptAttached | ScriptTold | NoiseScheduled
     | Attacked | MergeOffered | Merged | Judged | RanAhead | Finished | Failed | ModelHashed
     | PrivacyCounted | SumReply | RowsRead | Computed | RecordsCompared | MeanStepDone | Encoded
     | KernelsLoaded | JointStateMoved
@@ -221,7 +222,7 @@ _NESTED: dict[type[Any], dict[str, Any]] = {
     Failed: {"message": OwnerMessage},
     Configured: {"device_warning": OwnerMessage},
     LocalDone: {"outlier": OwnerMessage, "scaling": Scaling},
-    PrivacyPlanned: {"reason": OwnerMessage},
+    NoiseScheduled: {"reason": OwnerMessage},
     RecordsCompared: {"differences": tuple[Difference | None, ...]},
     RunLocal: {"turn": Turn},
     **{kind: {"form": Form} for kind in (Encode, Encoded)},

@@ -1,8 +1,8 @@
 """Commands about privacy that the daemon sends to its learner process, and the replies to them.
 
-PlanPrivacy and CountPrivacy serve a *private job*, which trains with differential privacy (DP-SGD).
-There, *noise* is the noise multiplier: a standard deviation relative to the clipping norm. *Rate*
-is the sampling rate: the probability that a record is in a step's batch.
+ScheduleNoise and CountPrivacy serve a *private job*, which trains with differential privacy
+(DP-SGD). There, *noise* is the noise multiplier: a standard deviation relative to the clipping
+norm. *Rate* is the sampling rate: the probability that a record is in a step's batch.
 
 Attack measures what the model leaks, by a membership inference attack.
 """
@@ -16,9 +16,9 @@ from gossipd.messages import Message as OwnerMessage
 
 
 @dataclass(frozen=True, slots=True)
-class PlanPrivacy:
+class ScheduleNoise:
     """Choose the noise of a private job's steps from round `round` on. Answered by
-    PrivacyPlanned.
+    NoiseScheduled.
     """
 
     round: int
@@ -31,8 +31,8 @@ class PlanPrivacy:
 
 
 @dataclass(frozen=True, slots=True)
-class PrivacyPlanned:
-    """The reply to PlanPrivacy."""
+class NoiseScheduled:
+    """The reply to ScheduleNoise."""
 
     noise: float
     rate: float

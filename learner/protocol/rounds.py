@@ -74,7 +74,9 @@ class LocalDone:
     steps_s: float = 0.0  # a script's seconds in all steps
     step_s: float = 0.0  # a script's seconds in a typical step
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
-    base: str = ""  # the digest of the base of the next changes; '' without a joint model
+    reference_digest: str = (
+        ""  # the digest of the base of the next changes; '' without a joint model
+    )
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
     scaling: Scaling = field(default_factory=Scaling)  # for the partners
@@ -222,7 +224,9 @@ class Mixed:
     # that work coordinate by coordinate.
     weights: Mapping[str, float] | None
     rejected: tuple[str, ...]  # the senders of invalid messages, as with NaN or infinity
-    base: str = ""  # the digest of the base of the next changes; '' without a joint model
+    reference_digest: str = (
+        ""  # the digest of the base of the next changes; '' without a joint model
+    )
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
 

@@ -36,7 +36,7 @@ from gossipd.script.guard.evidence import GROSS_CHANGE, MAX_RATIO, is_extreme
 from gossipd.script.guard.evidence_without_loss import MIN_CHANGE, RECENT_TURNS
 from gossipd.script.protocol import Message
 from learner.training.local_training import State
-from learner.training.outliers import CHECK_DATA, TURN_OFF
+from learner.training.outliers import CHECK_DATA, SWITCH_OFF
 
 # How many turns a private job compares with. A guess: more than most cycles of a learning rate
 # schedule, which the learner cannot see if the script passes no optimizer.
@@ -147,7 +147,7 @@ class TurnGuard:
     def take_warning(self, round: int) -> OwnerMessage:
         """Return what the owner has to know about this round, if anything."""
         finding = self._finding
-        advice = self._advice or (CHECK_DATA, TURN_OFF)
+        advice = self._advice or (CHECK_DATA, SWITCH_OFF)
         self._finding = ""
         self._advice = ()
         if not finding:

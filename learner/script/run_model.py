@@ -83,7 +83,7 @@ class RunModel:
         self.optimizer: dict[str, str] = {}
         """The settings of its optimizers."""
         self.has_weights = False  # whether the shared memory has been filled with weights
-        self.is_joint = job.privacy.secure_aggregation
+        self.is_all_or_nothing = job.privacy.secure_aggregation
         self.growth: Growth | None = None
         """Set until the script has written its weights to the new memory."""
         self._job = job
@@ -102,7 +102,7 @@ class RunModel:
         """
         layout = layout_of(hello, buffers=self._job.model.buffers == "average")
         has_other_layout = self._shared is not None and layout != self._shared.layout
-        if self.is_joint:
+        if self.is_all_or_nothing:
             self._refuse_trained_weights(hello, layout, grows=has_other_layout and hello.has_grown)
         # While the run has no weights, the script decides the layout. Later, another layout is
         # accepted only as growth; `grow` then completes the switch.
@@ -162,7 +162,7 @@ class RunModel:
         self.growth = None
         # Keep the joint values of the old layers: the script's copy may be rounded, or trained
         # further.
-        if self.is_joint:
+        if self.is_all_or_nothing:
             old_parts = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
             new = self.memory
             for entry, part in zip(new.layout.entries, new.layout.parts(new.x[0]), strict=True):

@@ -218,7 +218,7 @@ class ScriptTrainer:
             # With a delay, the script has taken further steps since its last turn. It must end with
             # the shared model instead.
             self._script.reload_model()
-            if self.model.is_joint:  # secure aggregation has undone an unfinished round
+            if self.model.is_all_or_nothing:  # secure aggregation has undone an unfinished round
                 self.mark_joint()
         self._script.tell(kind, reason)
 
@@ -358,7 +358,7 @@ class ScriptTrainer:
         # Remember the turn, so that it is not repeated after a restart from a checkpoint. With
         # secure aggregation (`is_joint`), a checkpoint has the model from before the turn, so the
         # turn must be repeated.
-        if done["steps"] and not self._script.has_ended and not self.model.is_joint:
+        if done["steps"] and not self._script.has_ended and not self.model.is_all_or_nothing:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
             )

@@ -76,8 +76,8 @@ from learner.training import assembly
 from learner.training.device import missing_gpu
 from learner.training.leaks import Leaks
 from learner.training.local_training import LocalTraining, Progress
+from learner.training.noise_choice import choose_noise
 from learner.training.outliers import BatchGuard
-from learner.training.private_plan import choose_noise
 
 
 class Session:
@@ -316,7 +316,7 @@ class Session:
             steps_s=progress.steps_s,
             step_s=progress.step_s,
             follows_plan=self._script is not None and self._script.follows_plans,
-            base=self._base,
+            reference_digest=self._reference_digest,
             copy_names=self._copy_names,
             scaling=self._gossip.scaling if self._gossip else Scaling(),
             step_factor=self._script.scaling.factor if self._script else 1.0,
@@ -354,7 +354,7 @@ class Session:
         return self._gossip
 
     @property
-    def _base(self) -> str:
+    def _reference_digest(self) -> str:
         """With a plan, a message has only the changes from a *base*, weights that the receivers
         have too. This is the hash of the next base if all peers share one; else ''.
         """
@@ -398,7 +398,7 @@ class Session:
             self._trainer.repeat()
         _, loss = self._take_progress()
         change = self._model.relative_change()
-        base = self._base
+        reference_digest = self._reference_digest
         seconds = self._pauses.worked_s
         reply = messages.Mixed(
             command.round,
@@ -408,7 +408,7 @@ class Session:
             completed.distance,
             completed.weights,
             completed.rejected,
-            base,
+            reference_digest,
             self._copy_names,
         )
         return reply, completed.payload
@@ -509,7 +509,7 @@ class Session:
         self._mark_joint(was_joint)
         return judged, NO_PAYLOAD
 
-    def plan_privacy(self, command: messages.PlanPrivacy, payload: Received) -> Answer:
+    def schedule_noise(self, command: messages.ScheduleNoise, payload: Received) -> Answer:
         """Choose the noise multiplier for differential privacy."""
         return choose_noise(self._trainer, self._job, command), NO_PAYLOAD
 

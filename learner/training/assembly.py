@@ -47,7 +47,7 @@ from learner.job.settings import Job
 from learner.model import networks as models
 from learner.model.trained_part import of_base, still_buffers
 from learner.model.vector import Layout
-from learner.privacy.budget import planned
+from learner.privacy.budget import job_noise_schedule
 from learner.privacy.randomness import Randomness, Repeatable
 from learner.training.accelerated import Accelerated
 from learner.training.device import CPU, choose
@@ -314,7 +314,7 @@ def _noise(job: Job, counts: Sequence[int]) -> list[float]:
     """Return the noise multiplier for each simulated peer, from its number of records in `counts`.
     Raises LearnerError (job).
     """
-    noise_by_count = {count: planned(job, count).noise for count in set(counts)}
+    noise_by_count = {count: job_noise_schedule(job, count).noise for count in set(counts)}
     return [noise_by_count[count] for count in counts]
 
 

@@ -56,7 +56,7 @@ WORSE_SHARE = 0.5
 MIN_HARM = 0.1 * MIN_SCALE
 
 CHECK_DATA = "look for extreme or missing numbers in your data, such as 999999"
-TURN_OFF = Remedy("if they are right, submit the job with training.guard = false", page="")
+SWITCH_OFF = Remedy("if they are right, submit the job with training.guard = false", page="")
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +125,7 @@ class BatchGuard:
                 f"{_batches_were(self._limited)} used, but kept from spoiling the statistics of"
                 " Adam or BatchNorm"
             )
-        return Message(f"up to round {round}, {', and '.join(findings)}", CHECK_DATA, TURN_OFF)
+        return Message(f"up to round {round}, {', and '.join(findings)}", CHECK_DATA, SWITCH_OFF)
 
     def _judge(self, batch: Batch, draw: Callable[[], Batch], before: list[Tensor]) -> Batch | None:
         """Return the batch to use, or None if it must be replaced. `before` has the running

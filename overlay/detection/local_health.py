@@ -27,11 +27,11 @@ from dataclasses import dataclass, field
 WORST = 8
 # An event-loop lag of at least this fraction of a heartbeat interval is a sign of overload. That
 # time does not count as silence of a neighbour.
-LAG_SHARE = 0.5
+HELD_UP_SHARE = 0.5
 # Receiving a message and sending its answer takes about this many passes of the event loop, through
 # TLS, websocket and queues. A timer is late by about one pass.
 PASSES = 10
-LAG_GAIN = 1 / 8  # as for TCP's smoothed round-trip time (RFC 6298)
+LATENESS_GAIN = 1 / 8  # as for TCP's smoothed round-trip time (RFC 6298)
 
 
 @dataclass(slots=True)
@@ -59,15 +59,15 @@ class LocalHealth:
         """The factor for the silence and suspicion timeouts: 1 to WORST + 1."""
         return 1 + self.score
 
-    def is_lag(self, late_s: float) -> bool:
+    def is_held_up(self, late_s: float) -> bool:
         """Whether this lag of the event loop is a stall of this process rather than jitter."""
-        return late_s >= LAG_SHARE * self.heartbeat_s
+        return late_s >= HELD_UP_SHARE * self.heartbeat_s
 
     def woke(self, late_s: float) -> None:
         """Update the estimate `trip_s` after a timer has run `late_s` late, which was too little
         for a stall.
         """
-        self.trip_s += LAG_GAIN * (PASSES * late_s - self.trip_s)
+        self.trip_s += LATENESS_GAIN * (PASSES * late_s - self.trip_s)
 
     def lagged(self, late_s: float) -> None:
         """The event loop ran `late_s` late: add one point, and one for each missed heartbeat."""

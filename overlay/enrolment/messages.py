@@ -20,7 +20,7 @@ from overlay.wire.revocation import Revocation
 
 # Enough for a certificate chain or the authority's certificate.
 MAX_ENROL_BYTES = 16 * 1024
-# The bytes of a job in one `Part`, leaving room for the message's framing.
+# The bytes of a job in one `JobChunk`, leaving room for the message's framing.
 PART_BYTES = MAX_ENROL_BYTES - 64
 # The size limit for a job with its columns and its code. It is the largest job that a peer reads.
 MAX_PREVIEW_BYTES = 1 << 23
@@ -131,8 +131,8 @@ class Accepted(Packed, frozen=True, tag="accepted"):
 
 
 class Shown(Packed, frozen=True, tag="shown"):
-    """Announces a job, which follows in `Part` messages. `size_bytes` is the job's total size, and
-    `others` has the names of the network's other jobs.
+    """Announces a job, which follows in `JobChunk` messages. `size_bytes` is the job's total size,
+    and `others` has the names of the network's other jobs.
     """
 
     size_bytes: int
@@ -143,7 +143,7 @@ class Shown(Packed, frozen=True, tag="shown"):
             raise ValueError("the job's size or the number of other jobs is out of range")
 
 
-class Part(Packed, frozen=True, tag="part"):
+class JobChunk(Packed, frozen=True, tag="part"):
     """The next bytes of the job."""
 
     data: Annotated[bytes, msgspec.Meta(min_length=1)]
@@ -168,7 +168,7 @@ ENROL = Codec(
     | Ask
     | Accepted
     | Shown
-    | Part
+    | JobChunk
     | Forward
     | Forwarded,
     max_bytes=MAX_ENROL_BYTES,

@@ -36,7 +36,7 @@ from overlay.enrolment.messages import (
     Accepted,
     Ask,
     Denied,
-    Part,
+    JobChunk,
     Refused,
     Shown,
     Unreachable,
@@ -87,7 +87,7 @@ async def serve_preview(
     others = tuple(name[:MAX_NAME] for name in preview.others[:MAX_OTHERS])
     await socket.send(ENROL.encode(Shown(len(preview.job), others)))
     for start in range(0, len(preview.job), PART_BYTES):
-        await socket.send(ENROL.encode(Part(preview.job[start : start + PART_BYTES])))
+        await socket.send(ENROL.encode(JobChunk(preview.job[start : start + PART_BYTES])))
 
 
 async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:
@@ -133,7 +133,7 @@ async def receive_preview(socket: WebSocket) -> Preview:
     shown = await _next(socket, Shown)
     job = bytearray()
     while len(job) < shown.size_bytes:
-        job += (await _next(socket, Part)).data
+        job += (await _next(socket, JobChunk)).data
     if len(job) > shown.size_bytes:
         raise WireError("the job is longer than announced")
     return Preview(bytes(job), shown.others)

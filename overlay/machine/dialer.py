@@ -99,7 +99,7 @@ class Dialler:
         # address.
         self._in_flight: dict[str, float] = {}
         # The members to check, each with its `_incarnation_and_liveness` when that was planned.
-        self._planned_checks: dict[str, tuple[int, bool]] = {}
+        self._queued_checks: dict[str, tuple[int, bool]] = {}
         self._running_checks: set[str] = set()  # the members that a check is dialling now
         self._next_check_at = now  # the earliest time to start another check
         # When absent members are dialled next, to heal a split of the network.
@@ -116,7 +116,7 @@ class Dialler:
     def wake_at(self) -> float:
         """When the next dial is due, at the latest."""
         at = self._heal_at
-        if self._planned_checks and len(self._running_checks) < MAX_CHECKS:
+        if self._queued_checks and len(self._running_checks) < MAX_CHECKS:
             at = min(at, self._next_check_at)
         for attempts in (self._attempts, self._seeds):
             for target, attempt in attempts.items():
@@ -162,7 +162,7 @@ class Dialler:
         """Plan one dial to check whether a member is alive. The dial is skipped if the member's
         state changes first.
         """
-        self._planned_checks[peer] = self._incarnation_and_liveness(peer)
+        self._queued_checks[peer] = self._incarnation_and_liveness(peer)
 
     def is_retry(self, target: str) -> bool:
         """Whether `target` is a seed that was dialled last only because its member is absent."""
@@ -172,7 +172,7 @@ class Dialler:
         """A link to `peer` is up; `target` is the target of this peer's dial, '' if `peer` dialled.
         Only a direct link (`is_direct`) proves that the peer's addresses work."""
         self._attempts.pop(peer, None)
-        self._planned_checks.pop(peer, None)
+        self._queued_checks.pop(peer, None)
         self._end_dial(target)
         if target and is_direct:
             self._redials.reached(peer)
@@ -215,7 +215,7 @@ class Dialler:
         """The dials to start now. `missing` are the neighbours without a link; `alone`: this peer
         has no link at all."""
         missing = {peer for peer in missing if self._addresses(peer)}
-        idle = not (missing or self._attempts or self._seeds or self._planned_checks)
+        idle = not (missing or self._attempts or self._seeds or self._queued_checks)
         if idle and now < self._heal_at:
             return []
         # Forget the schedules of members that have a link by now, or are no longer neighbours.
@@ -290,15 +290,15 @@ class Dialler:
         whose state has changed meanwhile are dropped.
         """
         if (
-            not self._planned_checks
+            not self._queued_checks
             or now < self._next_check_at
             or len(self._running_checks) >= MAX_CHECKS
         ):
             return []
-        peers = list(self._planned_checks)
+        peers = list(self._queued_checks)
         self._rng.shuffle(peers)
         for peer in peers:
-            is_unchanged = self._planned_checks.pop(peer) == self._incarnation_and_liveness(peer)
+            is_unchanged = self._queued_checks.pop(peer) == self._incarnation_and_liveness(peer)
             if is_unchanged and (dial := self._dial_member(peer, now)) is not None:
                 self._running_checks.add(peer)
                 self._next_check_at = now + self._profile.redial_first_s

@@ -115,7 +115,7 @@ class Linking:
         self._known.report("link.up", peer)
         revocation = self._table.revocations.get(peer)
         if revocation is not None:
-            self.turn_away(peer, revocation, now)
+            self.tell_revoked(peer, revocation, now)
             return
         held = self._table.get(peer)
         # The table may hold a newer record of the peer, from before its restart or from another
@@ -255,7 +255,7 @@ class Linking:
         self._effects += self._dialler.due(missing, alone=not self._links, now=now)
         self._reconciled = wanted
 
-    def turn_away(self, peer: str, revocation: Revocation, now: float) -> None:
+    def tell_revoked(self, peer: str, revocation: Revocation, now: float) -> None:
         """Close a link because one of its ends is revoked."""
         self.send(peer, Revoked((revocation,)))  # tell the peer why the link closes
         self._close(peer, "revoked", lost=False, now=now)

@@ -242,7 +242,7 @@ class OverlayMachine:
         link = self._links.get(peer)
         # Ignore the message after a stall of this process. The next event adds the stall to each
         # link's time of its last message (`_excuse_stall`), which would move `now` into the future.
-        if link is not None and not self._detector.health.is_lag(now - self._wake_at):
+        if link is not None and not self._detector.health.is_held_up(now - self._wake_at):
             self._links.heard(link, now, beat=False)
 
     def remember(
@@ -264,7 +264,7 @@ class OverlayMachine:
             revoked_peers = list(self._links)
         for peer in revoked_peers:
             if peer in self._links:
-                self._linking.turn_away(peer, revocation, now)
+                self._linking.tell_revoked(peer, revocation, now)
 
     def expire(self, unix_s: float) -> None:
         """Forget the revocations and the former members for which no certificate is valid now."""
@@ -464,7 +464,7 @@ class OverlayMachine:
     def _excuse_stall(self, late_s: float) -> None:
         """Do not count the time in which this process was stalled towards the silence and suspicion
         timeouts."""
-        if not self._detector.health.is_lag(late_s):
+        if not self._detector.health.is_held_up(late_s):
             # A small delay is no stall. It only updates the estimate of this process's speed.
             self._detector.health.woke(late_s)
             return

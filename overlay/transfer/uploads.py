@@ -138,7 +138,7 @@ class Sender:
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
         self._fetch_messages: deque[bytes] = deque()  # encoded; they go before all uploads
-        self._turns: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
+        self._rotation: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
         self._has_work = trio.Event()
 
     def send(self, message: bytes) -> None:
@@ -152,12 +152,12 @@ class Sender:
             # `data_link` gives such an upload a deadline whenever it has sent everything. Lift that
             # deadline: an upload that waits for its turn has not stalled.
             upload.scope.deadline = math.inf
-        self._turns[upload] = None
+        self._rotation[upload] = None
         self.wake()
 
     def remove(self, upload: Upload) -> None:
         """Stop sending the messages of an upload."""
-        self._turns.pop(upload, None)
+        self._rotation.pop(upload, None)
 
     def wake(self) -> None:
         """Wake the sending task. It also sends the socket's own answers, such as pongs."""
@@ -170,19 +170,21 @@ class Sender:
             await self._has_work.wait()
             is_written = False
             # Go on while a message waits, a begun message is unfinished, or a ping needs its pong.
-            while self._fetch_messages or self._turns or not is_written or self._socket.is_pinged:
+            while (
+                self._fetch_messages or self._rotation or not is_written or self._socket.is_pinged
+            ):
                 with trio.move_on_after(BLOCKED_S) as blocked:
-                    is_written = await self._take_turn(on_sent)
+                    is_written = await self._write_next(on_sent)
                 if blocked.cancelled_caught:
                     raise ConnectionLost(f"accepted no bytes for {BLOCKED_S:.0f} s", orderly=False)
             self._has_work = trio.Event()
 
-    async def _take_turn(self, on_sent: Callable[[Upload], None]) -> bool:
+    async def _write_next(self, on_sent: Callable[[Upload], None]) -> bool:
         """Send the waiting messages of fetches, and messages of the next upload, for a short time.
 
         Returns whether the connection has taken all bytes of the messages that were begun.
         """
-        upload = next(iter(self._turns), None)
+        upload = next(iter(self._rotation), None)
         has_sent = False  # whether the socket has taken a message of `upload`
 
         # The socket takes messages from this generator only as fast as it can send them.
@@ -191,7 +193,7 @@ class Sender:
             while True:
                 if self._fetch_messages:
                     yield self._fetch_messages.popleft(), NO_DATA
-                elif upload is not None and upload in self._turns and upload.has_messages:
+                elif upload is not None and upload in self._rotation and upload.has_messages:
                     has_sent = True
                     yield upload.take()
                 else:
@@ -199,11 +201,11 @@ class Sender:
 
         in_thread = upload is not None and upload.is_large
         is_written = await self._socket.send_some(messages(), in_thread=in_thread)
-        if upload is not None and upload in self._turns:
+        if upload is not None and upload in self._rotation:
             if not upload.has_messages:
                 self.remove(upload)
                 on_sent(upload)
             elif has_sent:
                 # Move it to the end of the queue.
-                self._turns[upload] = self._turns.pop(upload)
+                self._rotation[upload] = self._rotation.pop(upload)
         return is_written

@@ -38,11 +38,11 @@ from overlay.wire.codec import WireError
 # The event loop reads this much at once before a thread takes over. It takes half a millisecond,
 # which is twice the cost of switching to a thread.
 INLINE_BYTES = 512 * 1024
-# If messages have arrived together, `receive` returns up to MESSAGES_A_TURN of them before it lets
-# other tasks run. It lets them run earlier if TURN_S has passed, which happens when TLS records
+# If messages have arrived together, `receive` returns up to MESSAGES_A_BURST of them before it lets
+# other tasks run. It lets them run earlier if BURST_S has passed, which happens when TLS records
 # without data come between the messages.
-MESSAGES_A_TURN = 8
-TURN_S = 0.002
+MESSAGES_A_BURST = 8
+BURST_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
 JOINED_BYTES = 16 * 1024
 # The longest time of one call that reads or writes.
@@ -125,8 +125,8 @@ class DataSocket:
         self._idle_frames = 0  # the pings and pongs since the last message
         # A *turn* is the time since `receive` has last let other tasks run. These are the number of
         # its calls in this turn, and the turn's beginning.
-        self._calls_in_turn = 0
-        self._turn_began = 0.0
+        self._calls_in_burst = 0
+        self._burst_began = 0.0
         self._unsent: deque[memoryview] = deque()  # framed bytes that wait to be written
         self._pongs: deque[bytes] = deque()  # the payloads of the pings that need an answer
         self.bytes_sent = 0
@@ -159,9 +159,9 @@ class DataSocket:
         ping has come. Raises ConnectionLost, and WireError for invalid frames.
         """
         # Yielding to the scheduler for every small message is slow, so do it only once per turn.
-        self._calls_in_turn += 1
-        is_late = self._end.has_socket and time.perf_counter() > self._turn_began + TURN_S
-        if self._calls_in_turn < MESSAGES_A_TURN and not is_late:
+        self._calls_in_burst += 1
+        is_late = self._end.has_socket and time.perf_counter() > self._burst_began + BURST_S
+        if self._calls_in_burst < MESSAGES_A_BURST and not is_late:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
             await self._let_others_run(State.BUSY)
@@ -189,8 +189,8 @@ class DataSocket:
             await trio.sleep(self._resources.download.wait_s)
         else:
             await trio.lowlevel.checkpoint()
-        self._calls_in_turn = 0
-        self._turn_began = time.perf_counter()
+        self._calls_in_burst = 0
+        self._burst_began = time.perf_counter()
 
     def _is_progress_due(self) -> bool:
         """Whether to tell the caller that more of a large message has arrived in its memory. This

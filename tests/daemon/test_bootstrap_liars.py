@@ -10,7 +10,7 @@ from daemon.events import EventLog
 from daemon.job.exchange.downloads import SILENT_DONOR_S, STRAGGLER_S, ModelDownloads
 from daemon.job.processes.learner_process import LearnerFailed
 from daemon.job.round.counter import RoundCounter
-from daemon.job.state.local_peer import LocalPeer, PlannedSteps
+from daemon.job.state.local_peer import LocalPeer, ReservedSteps
 from daemon.job.state.messages import TrainState
 from daemon.job.state.neighbours import View
 from daemon.job.state.status_keeper import Scope
@@ -53,7 +53,7 @@ class Local(LocalPeer):
             members=dict.fromkeys(PEERS, SimpleNamespace(learner=True, name="")),
             graph=SimpleNamespace(wanted=set(states)),
         )
-        super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
+        super().__init__(overlay, None, EventLog(), SentLog(None, None), ReservedSteps())
         for peer, said in states.items():
             self.view.on_state(peer, said)
         self.progress.run, self.progress.model.layout, self.progress.is_ready = RUN, LAYOUT, True
@@ -116,7 +116,7 @@ def made():
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
             stage=local.stage,
-            counter=RoundCounter(setup, exchange, history=[], was_joint=False),
+            counter=RoundCounter(setup, exchange, history=[], had_partners=False),
         ), local
 
     return make
@@ -333,7 +333,7 @@ def test_a_lead_counts_only_if_more_neighbours_than_may_be_byzantine_report_it(
 ):
     bootstrapper, _ = made(liars, {p: state(n) for p, n in zip(PEERS, rounds, strict=False)})
     mine = TrainState(RUN, "training", 10, LAYOUT, "mine", 10)
-    assert bootstrapper.leaders(mine, lead=1) == donors
+    assert bootstrapper.peers_to_follow(mine, lead=1) == donors
 
 
 @pytest.mark.parametrize(("blocked", "spoken"), [((), False), ((B,), True), ((A,), False)])

@@ -83,11 +83,11 @@ async def test_the_laboratory_gives_the_networks_models_for_the_same_steps(peers
     weights = Weights(job, 4, names=names, seed=running[0].overlay.network_id)
     parts, conditions = peer_samples(job, dataset), Conditions(work=(1.0,) * 4)
     lab, counted = Lockstep(job, dataset, parts, weights=weights, conditions=conditions), []
-    for part, group in enumerate(lab.groups):
+    for part, group in enumerate(lab.peer_batches):
         set_speed(group, lambda round, part=part: varying(part, round))
     for _ in range(ROUNDS):
         lab.step()
-        counted.append(lab.groups[0].clock.counted)
+        counted.append(lab.peer_batches[0].clock.counted)
     assert float((models - lab.x).norm() / lab.x.norm()) < 1e-5
     assert len(set(counted[1:])) > 1
     for part, peer in enumerate(running):

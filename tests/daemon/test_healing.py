@@ -238,7 +238,7 @@ def spoil(owner, fault):
     async def compute_wrong(command, *args, **options):
         reply, data = await call(command, *args, **options)
         if isinstance(reply, LocalDone | Mixed):
-            reply = dataclasses.replace(reply, base=f"wrong {reply.round}")
+            reply = dataclasses.replace(reply, reference_digest=f"wrong {reply.round}")
         return reply, data
 
     local.send = send_wrong

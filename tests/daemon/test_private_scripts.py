@@ -207,7 +207,7 @@ async def test_at_the_end_of_the_budget_the_script_takes_no_more_steps(peers, ca
         await one.until(lambda: one.progress.position.round == 1)
         noise, rate, _ = ledger(one)[0]
         one.store.add_private_steps(PrivateSteps(one.progress.run, noise, rate, 3 * STEPS))
-        one.job.replan()
+        one.job.reschedule()
         await one.until_state("finished")
         assert script.ended() == [(noise, rate, 3 * STEPS)]
         assert ledger(one) == [(noise, rate, 6 * STEPS)]

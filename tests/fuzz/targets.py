@@ -15,7 +15,7 @@ import trio
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from daemon.job.state.messages import NOTES
-from overlay.enrolment.messages import ENROL, Apply, Ask, Authority, Denied, Part, Shown
+from overlay.enrolment.messages import ENROL, Apply, Ask, Authority, Denied, JobChunk, Shown
 from overlay.enrolment.preview import Preview, receive_preview
 from overlay.enrolment.protocol import serve_enrolment
 from overlay.identity.certificates import Chain, check_chain
@@ -134,7 +134,7 @@ async def enrolling(world: World, data: bytes) -> None:
 
 async def previewing(data: bytes) -> None:
     """A member sends one message to a ticket's holder, before or after a true one."""
-    shown, part = ENROL.encode(Shown(2, ())), ENROL.encode(Part(b"{}"))
+    shown, part = ENROL.encode(Shown(2, ())), ENROL.encode(JobChunk(b"{}"))
     for messages in ((data, part), (shown, data)):
         try:
             preview = await receive_preview(cast("WebSocket", _Pipe(*messages)))

@@ -35,7 +35,7 @@ from overlay.enrolment.messages import (
     Ask,
     Authority,
     Granted,
-    Part,
+    JobChunk,
     Refused,
     Renew,
     Shown,
@@ -162,7 +162,7 @@ class World:
             Authority(self.authority), Apply(bytes(16), signing_request),
             Renew(self.people[2].record.chain, signing_request, None),
             Granted(self.newcomer.record.chain), Refused("used", "the ticket was used"),
-            Ask(bytes(16), "heart"), Accepted(), Shown(2, ("lungs",)), Part(b"{}"),
+            Ask(bytes(16), "heart"), Accepted(), Shown(2, ("lungs",)), JobChunk(b"{}"),
         ]  # fmt: skip
 
     def notes(self) -> list[Any]:

@@ -12,7 +12,7 @@ import pytest
 import torch
 
 import gossipd
-from gossipd.script.runs.run_length import Planner
+from gossipd.script.runs.run_length import JobFitter
 from learner.imports import torchvision
 from learner.protocol.messages import Snapshot
 
@@ -380,12 +380,12 @@ def test_steps_without_end_found_no_run(
     """Scripts for 0.1.0 have more steps than any job, as its manual advised."""
     asked = []
 
-    def planner(target, *, steps, **facts):
+    def fitter(target, *, steps, **facts):
         if steps:
             asked.append(steps)
-        return Planner(target, steps=steps, **facts)
+        return JobFitter(target, steps=steps, **facts)
 
-    monkeypatch.setattr("gossipd.attaching.Planner", planner)
+    monkeypatch.setattr("gossipd.attaching.JobFitter", fitter)
     trainer, _ = hugging_face(folder, **plan)
     beside(learner, lambda: (wait_for_learner(), trainer.train()))
     assert asked == founded

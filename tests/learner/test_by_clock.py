@@ -213,7 +213,7 @@ def test_a_site_that_has_left_stops_slowing_the_others():
     peers, counted = build(lab_job(round_s=4.0), conditions=conditions), []
     for _ in range(23):
         peers.step()
-        counted.append(peers.groups[0].clock.counted)
+        counted.append(peers.peer_batches[0].clock.counted)
     assert counted == [2, *[1] * 21, 2]
     assert peers.paces.seconds == 2 * 9.0 + 21 * 4.0
 

@@ -23,8 +23,8 @@ def private_job(small_job, monkeypatch):
 
 
 def planned(learner, round):
-    reply, _ = ask(learner, messages.PlanPrivacy(round, (), 0.0, 1e-5))
-    assert isinstance(reply, messages.PrivacyPlanned), reply
+    reply, _ = ask(learner, messages.ScheduleNoise(round, (), 0.0, 1e-5))
+    assert isinstance(reply, messages.NoiseScheduled), reply
     return reply
 
 

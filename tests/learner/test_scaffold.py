@@ -14,7 +14,7 @@ from learner.exchange.wire_format import WireFormat
 from learner.job.fields import FIELDS
 from learner.job.settings import Optimizer
 from learner.model.fragments import Fragments
-from learner.model.part import Part
+from learner.model.sent_values import SentValues
 from tests.learner.quadratics import PATH, PLAIN, Quadratics, begin, play, play_apart
 
 pytestmark = pytest.mark.quick
@@ -251,7 +251,7 @@ def test_a_round_that_is_resumed_between_two_steps_has_the_same_bits():
 
 @pytest.mark.parametrize(("wire", "error"), [("fp32", 0), ("bf16", 0.02), ("int8", 0.04)])
 def test_gradients_travel_in_8_bits_with_scales_of_their_own(wire, error):
-    part = Part.packed(Fragments(1, trained=70_001, buffers=3), FIELDS["scaffold"])
+    part = SentValues.packed(Fragments(1, trained=70_001, buffers=3), FIELDS["scaffold"])
     generator = torch.Generator().manual_seed(0)
     messages = torch.randn(2, part.size, generator=generator)
     messages[:, -70_001:] *= 1e-6

@@ -337,7 +337,7 @@ async def _write_about(
         "part": local.progress.part,
         "round": local.progress.position.round + local.progress.position.earlier,
         "run": run.run,
-        "partners": local.progress.position.was_joint,
+        "partners": local.progress.position.had_partners,
         "fingerprint": local.progress.data.fingerprint,
         "least_records": local.min_records,
         "own": job.config.own_table(complete_job.name),

@@ -156,7 +156,7 @@ async def confirm(
     await store.in_thread(store.put, {DECLARED: json.dumps(by_run), EPSILON_UNKNOWN: ""})
     for known_job in node.catalogue.jobs():
         # Each job computes again how many private steps the remaining budget allows.
-        known_job.replan()
+        known_job.reschedule()
     node.report("privacy.confirmed", {"epsilon": epsilon, "run": run})
     return {"declared": sum(by_run.values())}
 

@@ -17,7 +17,7 @@ from pathlib import Path
 import trio
 
 from daemon.job.bases.arrival import Arrival
-from daemon.job.bases.pieces import Turns
+from daemon.job.bases.pieces import PieceQueue
 from gossipd.bases.pin import Base
 from gossipd.system import files
 
@@ -34,7 +34,7 @@ class BaseDirectory:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         # Lets the neighbours that download a base from this peer take turns.
-        self.turns = Turns()
+        self.piece_queue = PieceQueue()
         self._arrivals: dict[str, Arrival] = {}
         # The digests of the bases that a job has used since the daemon started.
         self._once_used: set[str] = set()

@@ -206,11 +206,11 @@ class JobBase:
             stored = None
         return self.base.gated or (stored is not None and stored.gated)
 
-    async def provide(self, peer: str, want: Want, *, in_turn: bool) -> Blob:
+    async def provide(self, peer: str, want: Want, *, is_queued: bool) -> Blob:
         """Return a piece of one of the base's files. Raises FetchFailed.
 
-        `want.scope` is the file's hash. If `in_turn` is true, first wait until the earlier requests
-        of other neighbours are served.
+        `want.scope` is the file's hash. If `is_queued` is true, first wait until the earlier
+        requests of other neighbours are served.
         """
         base = self.base
         local = self._local
@@ -234,8 +234,8 @@ class JobBase:
             raise FetchFailed(LACKS)
         run = local.progress.run
         file = next(pinned for pinned in base.files if pinned.sha256 == want.scope)
-        if in_turn:
-            await self._directory.turns.wait(peer)
+        if is_queued:
+            await self._directory.piece_queue.wait(peer)
         blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
         # Enter the piece into the owner's log of what was sent.
         local.record_blob(peer, run, want.stream, blob)
@@ -247,7 +247,7 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     Raises FetchFailed.
     """
     # While any job trains, serve one neighbour after the other, to leave bandwidth for rounds.
-    in_turn = any(job.is_training for job in jobs)
+    is_queued = any(job.is_training for job in jobs)
     refusal = FetchFailed(LACKS)
     jobs_with_file = [job for job in jobs if job.pins(want.scope)]
     # If one job knows the file as gated, no other job may give it either.
@@ -255,7 +255,7 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
         raise FetchFailed(GATED)
     for job in jobs_with_file:
         try:
-            return await job.provide(peer, want, in_turn=in_turn)
+            return await job.provide(peer, want, is_queued=is_queued)
         except FetchFailed as error:
             refusal = error
     raise refusal

@@ -36,7 +36,7 @@ PIECE_S = 1.0
 MIN_BYTES = 1 << 17
 MAX_BYTES = 1 << 22
 # After this time the next neighbour gets a piece, even if the last piece is not done.
-TURN_S = 2 * PIECE_S
+SERVING_S = 2 * PIECE_S
 # A neighbour that has not begun to send a piece after this time is given up.
 OFFER_S = 60.0
 # The reasons why a neighbour gives no piece.
@@ -116,7 +116,7 @@ async def read_piece(file: Path, size: int, want: Want) -> Blob:
     return Blob(version=0, layout="", weight=0, data=data, name=name)
 
 
-class Turns:
+class PieceQueue:
     """Lets one neighbour after the other have a piece, in the order of their requests."""
 
     def __init__(self) -> None:
@@ -136,5 +136,5 @@ class Turns:
             with trio.move_on_at(self._until):
                 await self._done.wait()
             self._peer = peer
-            self._until = trio.current_time() + TURN_S
+            self._until = trio.current_time() + SERVING_S
             self._done = trio.Event()

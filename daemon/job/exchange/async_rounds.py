@@ -65,7 +65,9 @@ class AsyncExchange:
 
     planner = NoPlan()
     lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
-    is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
+    is_all_or_nothing: ClassVar[bool] = (
+        False  # each peer has its own model, and not one that all share
+    )
     # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
@@ -117,14 +119,14 @@ class AsyncExchange:
         """How many rounds a peer that was cut off may be behind before it jumps ahead."""
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer must take before its next round. There are
         none, because in gossip the round numbers alone show who is ahead.
         """
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """Called if one of the `leaders` gave no model. No-op, because there are none."""
+        """Called if one of the `peers_to_follow` gave no model. No-op, because there are none."""
 
     # Messages and requests from neighbours.
 

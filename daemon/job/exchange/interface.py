@@ -14,9 +14,9 @@ Every exchange keeps these rules:
 
 A round *counts* if it advances the round number; otherwise it is repeated. In plain gossip, each
 peer has its own model, and a round that does not count still trains that model. In a *joint*
-exchange (`is_joint`, as with secure aggregation), all members have the same model, and a round that
-does not count is discarded: the peer returns to that model, and the round has no result and uses up
-none of the job's rounds.
+exchange (`is_all_or_nothing`, as with secure aggregation), all members have the same model, and a
+round that does not count is discarded: the peer returns to that model, and the round has no result
+and uses up none of the job's rounds.
 
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
@@ -178,7 +178,7 @@ class Exchange(Protocol):
     # Whether all members have the same model after each round, and no other model ever leaves a
     # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
     # the run needs no final averaging.
-    is_joint: ClassVar[bool]
+    is_all_or_nothing: ClassVar[bool]
     # The kinds of message that this exchange sends. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
@@ -192,7 +192,7 @@ class Exchange(Protocol):
     def lead(self) -> int:
         """How many rounds a neighbour may be ahead before this peer counts as left behind."""
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer has to take before its next round.
 
         Only an exchange that knows more than their round numbers returns any, so they may be in
@@ -200,8 +200,8 @@ class Exchange(Protocol):
         and after the last round."""
 
     def on_not_given(self, peer: str) -> None:
-        """Record that one of the `leaders` did not give a usable model, and leave it out of
-        `leaders` for a while.
+        """Record that one of the `peers_to_follow` did not give a usable model, and leave it out of
+        `peers_to_follow` for a while.
         """
 
     # The steps. Each may raise LearnerFailed or LearnerDied.
@@ -210,7 +210,7 @@ class Exchange(Protocol):
         """Tell a joint exchange that the learner has a model that does not come from a round of
         this peer: the run's first model, a neighbour's model, or the model of a new script.
 
-        Before the first call, this peer has no model to give, and no `leaders`.
+        Before the first call, this peer has no model to give, and no `peers_to_follow`.
         """
 
     async def before_training(self, number: int) -> bool:

@@ -114,7 +114,7 @@ class Planner:
         # must not outvote the members that have trained on, so it gets no digest.
         self._is_copied = False
         # The digest of the joint model: '' if there is none, None while only the learner knows it.
-        self._base: str | None = None
+        self._reference_digest: str | None = None
         # By peer: the name of the copy of its model that the learner keeps.
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False  # whether the learner can take turns with a span and an overlap
@@ -193,7 +193,7 @@ class Planner:
         """Forget the last decision and the base, because this peer's round has jumped."""
         self.decision = Decision()
         self.exchange_round = 0
-        self._base = None
+        self._reference_digest = None
         self._own_conditions = None
         self._mixed_with = ()
 
@@ -255,8 +255,8 @@ class Planner:
         self.exchange_round = number + self.turn.span - 1
         if not self._job.plan.is_fixed and self._all_speak(DAMPING_SINCE):
             await self.rates.probe(self._partners())
-        if self._base is not None:
-            self._publish_conditions(self._base)
+        if self._reference_digest is not None:
+            self._publish_conditions(self._reference_digest)
 
     def _turn_of_others(self, number: int) -> Turn | None:
         """Return the turn from round `number` towards the partners' next exchange, if known."""
@@ -277,9 +277,9 @@ class Planner:
         began = trio.current_time()
         self._follows_plan = done.follows_plan
         self._times.on_steps(done, self.turn.span)
-        if self._base is None:  # `begin` could not send them without the base
+        if self._reference_digest is None:  # `begin` could not send them without the base
             self._copy_names = done.copy_names
-            self._publish_conditions("" if self._is_copied else done.base)
+            self._publish_conditions("" if self._is_copied else done.reference_digest)
         self._is_copied = False
         decision = self._decide(await self._await_conditions())
         self.waited_s = trio.current_time() - began
@@ -299,7 +299,7 @@ class Planner:
         encoded, message = await self._setup.learner.call(command, Encoded)
         self.decision = replace(decision, form=encoded.form)
         self._encode_s = encoded.seconds
-        self._base = None  # the mixing will change the joint model
+        self._reference_digest = None  # the mixing will change the joint model
         return message
 
     async def _enter(self, agreement: Agreement) -> bool:
@@ -350,7 +350,7 @@ class Planner:
             mixed=received,
         )
         self._notes.end_turn(trained.round)
-        self._base = mixed.base
+        self._reference_digest = mixed.reference_digest
         self._copy_names = mixed.copy_names
 
     # The group.
@@ -382,7 +382,7 @@ class Planner:
         overlay = self._local.overlay
         return all(overlay.version_of(peer) >= version for peer in self._partners())
 
-    def _publish_conditions(self, base: str) -> None:
+    def _publish_conditions(self, reference_digest: str) -> None:
         """Build this peer's conditions for the current exchange, and send them to all
         neighbours.
         """
@@ -397,7 +397,7 @@ class Planner:
             self.exchange_round,
             self.turn.span,
             self.turn.overlap,
-            base,
+            reference_digest,
             group_digest([me, *self._training_within(math.inf)]),
             times.steps_s,
             times.work_s,

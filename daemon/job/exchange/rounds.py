@@ -106,7 +106,9 @@ class RoundExchange:
     """The `Exchange` of sync jobs."""
 
     lockstep: ClassVar[bool] = True  # neighbours are in the same round
-    is_joint: ClassVar[bool] = False  # each peer has its own model, and not one that all share
+    is_all_or_nothing: ClassVar[bool] = (
+        False  # each peer has its own model, and not one that all share
+    )
     # The streams and notes that this exchange uses. A plan adds `PLANNING`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
@@ -184,14 +186,14 @@ class RoundExchange:
         """How many rounds neighbours may be apart."""
         return self.planner.lead
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer must take before its next round. There are
         none, because in gossip the round numbers alone show who is ahead.
         """
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """Called if one of the `leaders` gave no model. No-op, because there are none."""
+        """Called if one of the `peers_to_follow` gave no model. No-op, because there are none."""
 
     # Messages and requests from neighbours.
 

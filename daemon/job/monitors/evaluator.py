@@ -56,7 +56,7 @@ class Evaluator:
         self._before: Evaluated | None = None
         self._after: Evaluated | None = None
         self._began_at = trio.current_time()  # of the last exchange
-        self._turn = 0  # selects the neighbour that is judged next
+        self._next_judged = 0  # selects the neighbour that is judged next
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
 
@@ -95,8 +95,8 @@ class Evaluator:
         )
         if not self._is_judging:
             return ""
-        self._turn += 1
-        return sorted(senders)[self._turn % len(senders)]
+        self._next_judged += 1
+        return sorted(senders)[self._next_judged % len(senders)]
 
     async def after_mixing(self) -> None:
         """Evaluate the mixed model. If a neighbour is judged, compare the result with a model that

@@ -47,7 +47,7 @@ ALONE = "alone"
 LINE = "slow line"
 WORK = "slow work"
 FEW_STEPS = "few steps"
-TELL_FOUNDER = "Tell the founder, who can change how the study trains"
+TELL_LEADER = "Tell the founder, who can change how the study trains"
 
 
 @dataclass(slots=True)
@@ -152,7 +152,7 @@ class Pace:
             remedy = Remedy(
                 f"{cause}, and {self._obstacle} cannot exchange over several rounds: use {change},"
                 " more training.local_steps, or a smaller model",
-                page=f"{cause}. {TELL_FOUNDER}",
+                page=f"{cause}. {TELL_LEADER}",
             )
         else:
             remedy = Remedy(
@@ -193,7 +193,7 @@ class Pace:
             Remedy(
                 f"{effect}. {self._remedy_prefix}{remedy} more {self._local_steps} per round,"
                 " or a smaller model",
-                page=TELL_FOUNDER,
+                page=TELL_LEADER,
             ),
         )
 
@@ -218,7 +218,7 @@ class Pace:
         )
         return Message(
             f"the neighbours wait for this peer: {times}.",
-            Remedy(f"{self._remedy_prefix} {remedy}", page=TELL_FOUNDER),
+            Remedy(f"{self._remedy_prefix} {remedy}", page=TELL_LEADER),
             page=f"the others wait for this site: {times}.",
         )
 
@@ -229,7 +229,7 @@ class Pace:
             f" ({result.steps}) to scale them to the common {result.effective_steps}.",
             Remedy(
                 f"{self._remedy_prefix} fixed training.local_steps in place of training.round_s",
-                page=TELL_FOUNDER,
+                page=TELL_LEADER,
             ),
         )
         return problem.prefixed("this peer's ", page="this site's ")

@@ -120,7 +120,7 @@ class NoticeTransfer:
         links = self._local.overlay.links
         now = trio.current_time()
         # By neighbour: the Trio time before which it gets no further offer. All jobs share this.
-        next_offer_at = self._local.notice_turns
+        next_offer_at = self._local.next_offer_at
         # Delete the pauses that are over, so that a neighbour with an entry is one that must wait.
         for peer in [peer for peer in next_offer_at if next_offer_at[peer] <= now]:
             del next_offer_at[peer]
@@ -140,7 +140,7 @@ class NoticeTransfer:
             if peer not in next_offer_at and outgoing.repeat_at <= now:
                 is_congested = links[peer].waiting_bytes > PAGE_BYTES
                 next_offer_at[peer] = now + (
-                    PAUSE_S if is_congested else self._take_turn(peer, outgoing)
+                    PAUSE_S if is_congested else self._offer_next(peer, outgoing)
                 )
             next_call_at = min(next_call_at, max(next_offer_at.get(peer, now), outgoing.repeat_at))
         return next_call_at
@@ -162,7 +162,7 @@ class NoticeTransfer:
         """Forget what was queued for a neighbour, and offered to it."""
         self._outgoing.pop(peer, None)
 
-    def _take_turn(self, peer: str, outgoing: _Outgoing) -> float:
+    def _offer_next(self, peer: str, outgoing: _Outgoing) -> float:
         """Send an offer, or notices to an older neighbour. Returns the pause that must follow."""
         local = self._local
         limit = MAX_OFFERED

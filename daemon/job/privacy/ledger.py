@@ -9,7 +9,7 @@ Terms:
 - a *script* is a user's own PyTorch training program, which connects to the daemon;
 - the *store* is the daemon's database on disk;
 - a round *rests* if it takes no training steps, and only averages (*mixes*) models;
-- a *plan* (`PrivacyPlanned`) says with how much noise, and for how many more rounds, a run may
+- a *plan* (`NoiseScheduled`) says with how much noise, and for how many more rounds, a run may
   train. Its `steps` are those of one round, `noise` is the noise multiplier of DP-SGD, and `rate`
   is the sampling rate;
 - a script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
@@ -47,7 +47,7 @@ from daemon.storage.stale_state import EPSILON_UNKNOWN
 from daemon.storage.store import PrivateSteps, StoreFailed
 from gossipd.messages import ASK_OPERATOR, NO_MESSAGE, Message, Remedy
 from learner.job.settings import Job
-from learner.protocol.messages import CountPrivacy, PlanPrivacy, PrivacyCounted, PrivacyPlanned
+from learner.protocol.messages import CountPrivacy, NoiseScheduled, PrivacyCounted, ScheduleNoise
 
 # A key in the store, followed by a run's name: the causes why ε does not cover the whole run,
 # separated by spaces.
@@ -80,11 +80,11 @@ class Ledger:
         self._run = run
         self._job = job
         self._owner = owner  # the owner's limit for ε over all jobs; 0 for no limit
-        self._plan: PrivacyPlanned | None = None  # None until the next round makes a plan
+        self._schedule: NoiseScheduled | None = None  # None until the next round makes a plan
         self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False while a private job's script takes uncounted steps
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
-        self._replans = 0  # counts the calls of `replan`, to detect one during planning
+        self._reschedules = 0  # counts the calls of `reschedule`, to detect one during planning
         self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
@@ -95,24 +95,26 @@ class Ledger:
     @property
     def is_spent(self) -> bool:
         """Whether the limits allow no further round."""
-        return self._plan is not None and self._is_counted and not self._rounds_left
+        return self._schedule is not None and self._is_counted and not self._rounds_left
 
-    def replan(self) -> None:
+    def reschedule(self) -> None:
         """Discard the plan, because the counted steps or the limits have changed."""
-        self._plan = None
-        self._replans = self._replans + 1
+        self._schedule = None
+        self._reschedules = self._reschedules + 1
 
     def release(self) -> None:
         """Give the budget that this run has reserved back to the other jobs, because the run has
         stopped training.
         """
-        self._local.planned_steps.pop(self._run, None)
+        self._local.reserved_steps.pop(self._run, None)
 
     async def note_uncounted(self, cause: str) -> None:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
-        self._local.contribution.on_planned(None)  # this peer no longer reports an ε for the model
+        self._local.contribution.on_noise_scheduled(
+            None
+        )  # this peer no longer reports an ε for the model
         await self._write_uncounted()
 
     async def _write_uncounted(self) -> None:
@@ -178,24 +180,24 @@ class Ledger:
         store = self._store
         # Step 1: make a plan if there is none. The lock keeps two jobs from planning with the same
         # unused budget.
-        while self._plan is None:
-            async with self._local.planned_steps.lock:
-                replans = self._replans
-                new_plan = await self._make_plan(number)
+        while self._schedule is None:
+            async with self._local.reserved_steps.lock:
+                reschedules = self._reschedules
+                new_schedule = await self._make_schedule(number)
                 # If the owner has changed the ledger meanwhile, the new plan is outdated; the loop
                 # then plans again.
-                if replans == self._replans:
-                    self._plan = new_plan
-                    self._rounds_left = new_plan.rounds
-                    self._reserve(new_plan)
-        plan = self._plan
-        self._is_counted = _has_counted_steps(plan)
+                if reschedules == self._reschedules:
+                    self._schedule = new_schedule
+                    self._rounds_left = new_schedule.rounds
+                    self._reserve(new_schedule)
+        schedule = self._schedule
+        self._is_counted = _has_counted_steps(schedule)
         if not self._is_counted:
             return NO_MESSAGE
         # Step 2: check that the budget allows another round, and write the round's steps to disk.
         if not self._rounds_left:
-            return plan.reason or self._why_spent()
-        taken = PrivateSteps(self._run, plan.noise, plan.rate, plan.steps)
+            return schedule.reason or self._why_spent()
+        taken = PrivateSteps(self._run, schedule.noise, schedule.rate, schedule.steps)
         try:
             await store.in_thread(store.add_private_steps, taken)
         except StoreFailed as error:
@@ -208,23 +210,25 @@ class Ledger:
             self._next_mark_at = trio.current_time() + MARK_S
             self._local.timeline.mark()
         self._rounds_left -= 1
-        self._reserve(plan)
+        self._reserve(schedule)
         return NO_MESSAGE
 
-    def _reserve(self, plan: PrivacyPlanned) -> None:
+    def _reserve(self, schedule: NoiseScheduled) -> None:
         """Tell the other jobs which steps this run will still take."""
-        steps = plan.steps * self._rounds_left if _has_counted_steps(plan) else 0
-        self._local.planned_steps[self._run] = PrivateSteps(self._run, plan.noise, plan.rate, steps)
+        steps = schedule.steps * self._rounds_left if _has_counted_steps(schedule) else 0
+        self._local.reserved_steps[self._run] = PrivateSteps(
+            self._run, schedule.noise, schedule.rate, steps
+        )
 
-    async def _make_plan(self, number: int) -> PrivacyPlanned:
+    async def _make_schedule(self, number: int) -> NoiseScheduled:
         """Ask the learner how many more rounds the budgets allow, and with how much noise."""
         store = self._store
         owner = self._owner
         # Read the reserved steps before the spent steps. A round that happens in between is then
         # counted twice, instead of being missed.
-        others = self._local.planned_steps.values()
-        planned = [entry for entry in others if entry.steps and entry.run != self._run]
-        taken = [*await store.in_thread(store.private_steps), *planned]
+        others = self._local.reserved_steps.values()
+        reserved = [entry for entry in others if entry.steps and entry.run != self._run]
+        taken = [*await store.in_thread(store.private_steps), *reserved]
         # For each entry: whether it belongs to this run, the noise multiplier, the sampling rate,
         # and the number of steps.
         steps = tuple(
@@ -235,17 +239,17 @@ class Ledger:
         # steps. Subtract it from the owner's limit. The result must stay above 0, because 0 means
         # no limit.
         limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
-        command = PlanPrivacy(
+        command = ScheduleNoise(
             number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
         )
-        plan, _ = await self._learner.call(command, PrivacyPlanned)
+        schedule, _ = await self._learner.call(command, NoiseScheduled)
         # Note the ε that this peer reports to the other members for the run's model.
-        self._local.contribution.on_planned(
-            await self._epsilon_of_model(plan) if _has_counted_steps(plan) else None
+        self._local.contribution.on_noise_scheduled(
+            await self._epsilon_of_model(schedule) if _has_counted_steps(schedule) else None
         )
-        return plan
+        return schedule
 
-    async def _epsilon_of_model(self, plan: PrivacyPlanned) -> float | None:
+    async def _epsilon_of_model(self, schedule: NoiseScheduled) -> float | None:
         """Return an upper bound of the ε that the final model will have for this peer's records,
         including the runs that it continues.
 
@@ -264,8 +268,8 @@ class Ledger:
         if not has_ancestor_spent:
             return self._job.privacy.epsilon
         steps = [(entry.noise, entry.rate, entry.steps) for entry in taken]
-        if plan.rounds:
-            steps.append((plan.noise, plan.rate, plan.steps * plan.rounds))
+        if schedule.rounds:
+            steps.append((schedule.noise, schedule.rate, schedule.steps * schedule.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
         epsilon = counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)
         # Round up to two decimals. Further digits would reveal something about the number of
@@ -283,9 +287,9 @@ class Ledger:
         return spent.with_remedies(f"the job's limit is ε = {self._job.privacy.epsilon:g}")
 
 
-def _has_counted_steps(plan: PrivacyPlanned) -> bool:
+def _has_counted_steps(schedule: NoiseScheduled) -> bool:
     """Whether the ledger can count a plan's steps, which needs their sampling rate."""
-    return bool(plan.rate)
+    return bool(schedule.rate)
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:

@@ -11,9 +11,10 @@ Terms:
   some other peers, its *partners*;
 - the *learner* is the daemon's child process that holds the model and runs PyTorch;
 - the *exchange* sends and receives the models. It is `lockstep` if neighbours wait for each other
-  in each round; otherwise the mode is *async*. It `is_joint` if all peers hold an identical model,
-  as with secure aggregation. Its `lead` is how many rounds a partner may be ahead or behind;
-- `was_joint` means something else: that this peer has trained this run together with others;
+  in each round; otherwise the mode is *async*. It `is_all_or_nothing` if all peers hold an
+  identical model, as with secure aggregation. Its `lead` is how many rounds a partner may be ahead
+  or behind;
+- `had_partners` means something else: that this peer has trained this run together with others;
 - the `view` has the states that the neighbours have reported.
 """
 
@@ -35,11 +36,16 @@ class RoundCounter:
     """Counts the rounds of one run in `Progress.position.round`."""
 
     def __init__(
-        self, setup: Setup, exchange: Exchange, *, history: Sequence[RoundResult], was_joint: bool
+        self,
+        setup: Setup,
+        exchange: Exchange,
+        *,
+        history: Sequence[RoundResult],
+        had_partners: bool,
     ) -> None:
         """Begin at the round of the model that the learner has loaded.
 
-        `history` has the run's last stored rounds, the oldest first. `was_joint` is true if this
+        `history` has the run's last stored rounds, the oldest first. `had_partners` is true if this
         peer has trained the model together with others.
         """
         self._local = setup.local
@@ -53,10 +59,10 @@ class RoundCounter:
             trained=setup.configured.trained,
             rounds=self._rounds,
         )
-        position.was_joint = was_joint
+        position.had_partners = had_partners
         # How often the current round has been repeated without partners. With a joint model, the
         # history has a round twice only after a return to a checkpoint, so these are not repeats.
-        self.repeats = 0 if exchange.is_joint else repeats(history)
+        self.repeats = 0 if exchange.is_all_or_nothing else repeats(history)
 
     @staticmethod
     def restore(position: Position, *, round: int, trained: int, rounds: int) -> None:
@@ -90,14 +96,16 @@ class RoundCounter:
         if exchange.lockstep:
             return local.view.partners(own_state, linked, lead=exchange.lead)
         was_cut_off = self.repeats > 0
-        leaders = self.leaders() if was_cut_off else {}
-        ahead = {peer for peer, round in leaders.items() if round > own_state.round}
+        peers_to_follow = self.peers_to_follow() if was_cut_off else {}
+        ahead = {peer for peer, round in peers_to_follow.items() if round > own_state.round}
         return local.view.partners(own_state, linked - ahead, lead=math.inf)
 
-    def leaders(self) -> dict[str, int]:
+    def peers_to_follow(self) -> dict[str, int]:
         """Return the neighbours to whose round this peer has to jump, with their rounds."""
         own_state = self._local.train_state()
-        return self._local.view.leaders(own_state, lead=self._exchange.lead, rounds=self._rounds)
+        return self._local.view.peers_to_follow(
+            own_state, lead=self._exchange.lead, rounds=self._rounds
+        )
 
     def counts(self, partners: Sequence[str]) -> bool:
         """Whether the current round counts. If there are leaders, this peer jumps to their round
@@ -105,7 +113,7 @@ class RoundCounter:
         own_state = self._local.train_state()
         view = self._local.view
         # A round counts if it has partners, or if this peer has never trained with others.
-        if partners or not self._position.was_joint:
+        if partners or not self._position.had_partners:
             return True
         # Without partners, the round still counts in two cases, in which this peer is not cut off:
         # it skips a neighbour that makes no progress (STALLED), or a neighbour has completed this
@@ -115,7 +123,7 @@ class RoundCounter:
             for state in view.states().values()
         )
         is_in_contact = skips_partner or view.progress(own_state.run) > own_state.round
-        return is_in_contact and not self.leaders()
+        return is_in_contact and not self.peers_to_follow()
 
     def end_round(self, number: int, *, counts: bool) -> None:
         """Advance to round `number` if it counts; otherwise count a repeat."""
@@ -123,7 +131,7 @@ class RoundCounter:
             self._position.round = number
             self.repeats = 0
         # With a joint model, such a round is discarded, and has trained nothing.
-        elif not self._exchange.is_joint:
+        elif not self._exchange.is_all_or_nothing:
             self.repeats += 1
 
     def continue_at(self, number: int) -> None:
@@ -135,13 +143,13 @@ class RoundCounter:
         """Take `number` as the last complete round. The count of repeated rounds stays."""
         self._position.round = number
 
-    def follow(self, leader: str, *, at_least: int = 0) -> int:
+    def follow(self, followed: str, *, at_least: int = 0) -> int:
         """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
         view = self._local.view
-        self.jump_to(max(at_least, view.round_of(leader)))
+        self.jump_to(max(at_least, view.round_of(followed)))
         # This peer belongs to the leader's group now, so it takes over that group's size
         # (`company`). With its earlier group size, it could jump back and forth for ever.
-        if (state := view.state(leader)) is not None and state.company:
+        if (state := view.state(followed)) is not None and state.company:
             # A group cannot be larger than the member table, which includes members that have gone.
             member_count = len(self._local.overlay.members.members())
             self._position.group_size = min(state.company, member_count)
@@ -158,7 +166,7 @@ class RoundCounter:
         local = self._local
         position = self._position
         position.group_size = size_after(position.group_size, local.trainers.count(), round_s)
-        if partners and not position.was_joint:
-            position.was_joint = True
+        if partners and not position.had_partners:
+            position.had_partners = True
             runs = [*local.store.get(TOGETHER).split(), local.progress.run][-KEPT_RUNS:]
             local.remember({TOGETHER: " ".join(runs)})

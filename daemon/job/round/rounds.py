@@ -140,7 +140,7 @@ class Rounds:
         del message, trained  # a large message needs no memory during the evaluation
         for meter in self._meters:
             await meter.after_mixing(number)
-        if self._exchange.is_joint and not averaged.counts:
+        if self._exchange.is_all_or_nothing and not averaged.counts:
             self._bytes_before_discarded = bytes_before
             return None
         self._bytes_before_discarded = None
@@ -181,7 +181,7 @@ class Rounds:
         )
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
-        if self._exchange.is_joint:
+        if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
             local.contribution.on_steps(number, local.progress.data.samples, span=turn.span)
@@ -290,7 +290,7 @@ class Rounds:
             copies=gathered.copies,
             counts=counts,
             is_alone=not gathered.models
-            and (gathered.sits_out or self._local.progress.position.was_joint),
+            and (gathered.sits_out or self._local.progress.position.had_partners),
             scaling=gathered.scaling,
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
@@ -392,9 +392,9 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
     if mixed.weights is None:
         return None
     used = mixed.weights
-    planned = {
+    intended = {
         sender: gathered.row.weights[sender] for sender in used if sender not in mixed.rejected
     }
-    trust.add_round(planned, used)
+    trust.add_round(intended, used)
     # The rule has rejected the messages to which it gave the weight 0.
     return sum(not weight for weight in used.values())

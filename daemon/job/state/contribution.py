@@ -221,7 +221,7 @@ class Contribution:
         if self.tally is not None and not self.tally.has_final_model:
             self.tally.gaps = tuple(sorted({*self.tally.gaps, *gaps}))[:MAX_GAPS]
 
-    def on_planned(self, epsilon: float | None) -> None:
+    def on_noise_scheduled(self, epsilon: float | None) -> None:
         """Note the ε that the statement reports, unless the run has ended."""
         if self.tally is not None and not self.tally.has_final_model:
             self.tally.epsilon = epsilon

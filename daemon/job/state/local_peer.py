@@ -79,7 +79,7 @@ GATHER_PER_MEMBER_S = 0.002  # a guess, far above the CPU time that these tasks 
 MAX_GATHER_S = 1.0  # the upper limit of that sleep; it also delays an owner's commands
 
 
-class PlannedSteps(dict[str, PrivateSteps]):
+class ReservedSteps(dict[str, PrivateSteps]):
     """The steps with differential privacy that running jobs will still take, by run. `lock` lets
     one job at a time plan its steps.
     """
@@ -100,10 +100,10 @@ class LocalPeer:
         store: JobStore,
         events: EventLog,
         sent: SentLog,
-        planned_steps: PlannedSteps,
+        reserved_steps: ReservedSteps,
         timeline: Timeline = NOT_WATCHED,
     ) -> None:
-        """`sent`, `planned_steps` and `timeline` are shared by all jobs of this peer."""
+        """`sent`, `reserved_steps` and `timeline` are shared by all jobs of this peer."""
         # The overlay as this job sees it. In a closed study, it admits only the sites.
         self.closed_group = ClosedGroup(overlay, lambda names: self.sites.members_of_all(names))
         self.overlay: Group = self.closed_group
@@ -139,7 +139,7 @@ class LocalPeer:
         self.rounds = RoundLog(store, self.report)  # the stored metrics of each round
         # The owner's log of what this peer has sent about its model or data.
         self.sent = sent
-        self.planned_steps = planned_steps
+        self.reserved_steps = reserved_steps
         # Callbacks that help to detect that this peer's disk was restored from a snapshot.
         self.timeline = timeline
         # The neighbours that have *greeted* this peer since their link came up. A neighbour first
@@ -164,7 +164,7 @@ class LocalPeer:
         self.sizes = SiteSizes()  # the sites' numbers of training records
         self.notice_authors = 0  # how many members have notices in this job
         # By neighbour: the Trio time before which no job offers it more notices.
-        self.notice_turns: dict[str, float] = {}
+        self.next_offer_at: dict[str, float] = {}
         # The bytes of this job's large payloads (blobs). A sent blob counts in full when it is
         # handed to a link. A received message counts in the round that it belongs to, whenever it
         # has arrived.

@@ -464,11 +464,11 @@ class View:
         is_active = state is not None and state.run == run and state.life.is_active
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
-    def leaders(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
+    def peers_to_follow(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
         """Return the leaders, each with its round (see `network_splits`). `rounds` is the job's
         total number of rounds.
         """
-        leaders = {}
+        peers_to_follow = {}
         for peer, neighbour in sorted(self._neighbours.items()):
             state = neighbour.state
             round = neighbour.progress(own_state.run)
@@ -496,8 +496,8 @@ class View:
                 lead=lead,
                 rounds=rounds,
             ):
-                leaders[peer] = round
-        return leaders
+                peers_to_follow[peer] = round
+        return peers_to_follow
 
     def donors(
         self, own_state: TrainState, min_round: int, *, trained: bool = True

@@ -147,7 +147,7 @@ class Position:
     step: int = 0
     steps: int = 0
     group_size: float = 0.0  # how many peers have trained together lately (`network_splits`)
-    was_joint: bool = False  # whether this peer has trained this run with others
+    had_partners: bool = False  # whether this peer has trained this run with others
     # True after a stall, a pause or a lost script, until this peer has caught up.
     has_dropped_out: bool = False
     is_spent: bool = False  # whether this peer adds no more updates; see messages.TrainState

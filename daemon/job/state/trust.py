@@ -80,16 +80,16 @@ class Trust:
             data = {"neighbours": neighbours, "liars": max_byzantine, "reason": problem}
             self._report("robust.too_small", data)
 
-    def add_round(self, planned: Mapping[str, float], used: Mapping[str, float]) -> None:
+    def add_round(self, intended: Mapping[str, float], used: Mapping[str, float]) -> None:
         """Count the neighbours that the robust rule rejected in a round.
 
-        `planned` has each neighbour's mixing weight before the rule, and `used` its weight after
+        `intended` has each neighbour's mixing weight before the rule, and `used` its weight after
         the rule. If the rule rejected all neighbours, it had too few models, and the round does not
         count.
         """
-        if not any(used.get(peer, 0.0) > 0 for peer in planned):
+        if not any(used.get(peer, 0.0) > 0 for peer in intended):
             return
-        for peer, weight in planned.items():
+        for peer, weight in intended.items():
             if used.get(peer, 0.0) > 0 or weight == 0:
                 self._rejected_rounds.pop(peer, None)
                 continue

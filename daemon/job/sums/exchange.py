@@ -83,7 +83,7 @@ class SumExchange:
 
     planner = NoPlan()
     lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
-    is_joint: ClassVar[bool] = True  # all members have the same model after each round
+    is_all_or_nothing: ClassVar[bool] = True  # all members have the same model after each round
     # The only kinds of payload and of small message (*note*) that this exchange may send.
     allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
         (SHARE, SLICE, MODEL), (GroupTerms, SumState)
@@ -115,12 +115,12 @@ class SumExchange:
 
     # The joint model.
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """The members with a later joint model, which this peer must take before it trains."""
         return self._driver.agreement.donors if self._has_model else ()
 
     def on_not_given(self, peer: str) -> None:
-        """Avoid one of the `leaders` for a while, because it did not give its model."""
+        """Avoid one of the `peers_to_follow` for a while, because it did not give its model."""
         self._driver.handle(events.NotGiven(peer))
 
     async def take_up_model(self) -> None:
@@ -392,7 +392,7 @@ class SumExchange:
             delay_s = self._delay_s
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
-                while delay_s and not (self._local.pause or self.leaders()):
+                while delay_s and not (self._local.pause or self.peers_to_follow()):
                     self._reporter.show(Waiting({}, f"the last sums have failed: {problem}"))
                     await self._local.changed()
         return averaged

@@ -25,7 +25,8 @@ Rules kept here:
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
 - of donors that share the joint model of a plan, only one is asked;
-- a joint model (`Exchange.is_joint`) comes from one donor, and belongs to exactly its own round;
+- a joint model (`Exchange.is_all_or_nothing`) comes from one donor, and belongs to exactly its own
+  round;
 - a peer whose model has another layout than its neighbours' gets an error and does not train.
 """
 
@@ -115,7 +116,7 @@ class Bootstrapper:
         self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
         # True in sync mode, where neighbours wait for each other in each round.
         self._is_lockstep = exchange_of(job).lockstep
-        self._is_joint = exchange_of(job).is_joint
+        self._is_all_or_nothing = exchange_of(job).is_all_or_nothing
 
     async def wait_for_neighbours(self, own_state: TrainState) -> None:
         """Wait a limited time until the neighbours have sent their states of training. A peer
@@ -221,32 +222,38 @@ class Bootstrapper:
     def _donors_at_start(self, own_state: TrainState) -> tuple[str, ...]:
         """Return the neighbours whose models may replace the model that this peer has loaded."""
         if own_state.round:
-            return self.leaders(own_state, lead=1)
+            return self.peers_to_follow(own_state, lead=1)
         # A model of an earlier run is replaced only by models that have a round of this run. An
         # untrained model is replaced by any trained model.
         return self._donors(min_round=1 if own_state.trained else 0)
 
-    def leaders(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """Return the leaders (`View.leaders`); empty if all of them may be Byzantine. `lead` is
-        how many rounds a neighbour may be ahead before this peer counts as left behind.
+    def peers_to_follow(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
+        """Return the leaders (`View.peers_to_follow`); empty if all of them may be Byzantine.
+        `lead` is how many rounds a neighbour may be ahead before this peer counts as left behind.
 
         In two cases, only neighbours that are ahead can lead. In async mode, slower peers are at
         earlier rounds anyway. And a peer that has only dropped out of its group, for example by a
         pause, has no reason to go back.
         """
-        leaders = self._local.view.leaders(own_state, lead=lead, rounds=self._rounds)
+        peers_to_follow = self._local.view.peers_to_follow(
+            own_state, lead=lead, rounds=self._rounds
+        )
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
-            leaders = {peer: round for peer, round in leaders.items() if round > own_state.round}
-        return tuple(leaders) if len(leaders) > self._max_byzantine else ()
+            peers_to_follow = {
+                peer: round for peer, round in peers_to_follow.items() if round > own_state.round
+            }
+        return tuple(peers_to_follow) if len(peers_to_follow) > self._max_byzantine else ()
 
-    def take_up_round(self, leaders: Sequence[str], *, at_least: int = 0) -> int:
-        """Jump to the round of the `leaders`, and return that round.
+    def take_up_round(self, peers_to_follow: Sequence[str], *, at_least: int = 0) -> int:
+        """Jump to the round of the `peers_to_follow`, and return that round.
 
         `at_least` is the round of the models that they sent; they may have continued since.
         """
         # Skip the b highest rounds, which may be false.
-        leader = sorted(leaders, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
-        return self._counter.follow(leader, at_least=at_least)
+        followed = sorted(peers_to_follow, key=self._local.view.round_of, reverse=True)[
+            self._max_byzantine
+        ]
+        return self._counter.follow(followed, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
         """Call `start_from` for a peer that has not begun to train. Its state becomes
@@ -300,7 +307,7 @@ class Bootstrapper:
             self._local.overlay.describe_me()
         # A joint model belongs to exactly its own round. Otherwise, go to the round that the donors
         # have reached by now.
-        if self._is_joint:
+        if self._is_all_or_nothing:
             round = command.round
             self._counter.jump_to(round)
         else:
@@ -351,7 +358,7 @@ class Bootstrapper:
         if len(models) <= 2 * self._max_byzantine:
             return None
         newest_round = self._highest_credible(donation.round for donation in models.values())
-        if self._is_joint and newest_round < self._local.progress.position.round:
+        if self._is_all_or_nothing and newest_round < self._local.progress.position.round:
             return None  # the donor has gone back to a checkpoint since it told its round
         view = self._local.view
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())

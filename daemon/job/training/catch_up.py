@@ -74,9 +74,11 @@ class CatchUp:
             position.rejoin()
         # A peer whose model is trained further than the neighbours' takes only their round.
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
-            leaders = bootstrapper.leaders(own_state, lead=1) if own_state.round else ()
-            if leaders and self._keeps_model(leaders):
-                self._rejoin(leaders)
+            peers_to_follow = (
+                bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
+            )
+            if peers_to_follow and self._keeps_model(peers_to_follow):
+                self._rejoin(peers_to_follow)
                 return
             round = await bootstrapper.start(own_state)
         if round is not None:
@@ -101,7 +103,7 @@ class CatchUp:
                 " with --fresh"
             )
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours to whose round this peer has to jump now. In async mode, rounds
         differ anyway, so only a peer that was cut off from the others jumps.
         """
@@ -110,25 +112,34 @@ class CatchUp:
             return ()
         if trio.current_time() < self._retry_at:
             return ()
-        leaders = self._bootstrapper.leaders(self._local.train_state(), lead=self._exchange.lead)
-        return () if len(leaders) == 1 and self._exchange.planner.doubts(leaders[0]) else leaders
+        peers_to_follow = self._bootstrapper.peers_to_follow(
+            self._local.train_state(), lead=self._exchange.lead
+        )
+        return (
+            ()
+            if len(peers_to_follow) == 1 and self._exchange.planner.doubts(peers_to_follow[0])
+            else peers_to_follow
+        )
 
-    def goes_back(self, leaders: tuple[str, ...]) -> bool:
-        """Whether the `leaders` are at an earlier round than this peer, so that its run has to
-        restart.
+    def goes_back(self, peers_to_follow: tuple[str, ...]) -> bool:
+        """Whether the `peers_to_follow` are at an earlier round than this peer, so that its run has
+        to restart.
         """
-        return max(map(self._local.view.round_of, leaders)) < self._local.progress.position.round
+        return (
+            max(map(self._local.view.round_of, peers_to_follow))
+            < self._local.progress.position.round
+        )
 
-    async def follow(self, leaders: tuple[str, ...]) -> bool:
-        """Continue at the round of the `leaders`, with this peer's own model or with the average of
-        their models. Returns False if their models did not arrive.
+    async def follow(self, peers_to_follow: tuple[str, ...]) -> bool:
+        """Continue at the round of the `peers_to_follow`, with this peer's own model or with the
+        average of their models. Returns False if their models did not arrive.
         """
         local = self._local
-        if self._keeps_model(leaders):
-            self._rejoin(leaders)
+        if self._keeps_model(peers_to_follow):
+            self._rejoin(peers_to_follow)
             return True
         local.report("train.behind", {"round": local.progress.position.round})
-        if (round := await self._bootstrapper.start_from(leaders)) is None:
+        if (round := await self._bootstrapper.start_from(peers_to_follow)) is None:
             self._retry_at = trio.current_time() + RETRY_S
             return False
         self._counter.continue_at(round)
@@ -137,8 +148,8 @@ class CatchUp:
             await self._learner.call(TellScript("say", text), ScriptTold)
         return True
 
-    def _keeps_model(self, leaders: tuple[str, ...]) -> bool:
-        """Whether this peer can keep its model when it jumps to the round of the `leaders`.
+    def _keeps_model(self, peers_to_follow: tuple[str, ...]) -> bool:
+        """Whether this peer can keep its model when it jumps to the round of the `peers_to_follow`.
 
         That needs an algorithm that can average models that have trained apart. This peer must also
         have trained with others before, its model must not be outdated, and a leader must still be
@@ -146,23 +157,23 @@ class CatchUp:
         """
         view = self._local.view
         position = self._local.progress.position
-        missed = max(map(view.round_of, leaders)) - position.round
+        missed = max(map(view.round_of, peers_to_follow)) - position.round
         if position.has_dropped_out and missed > MAX_MISSED_ROUNDS:
             return False
         # A leader in the merge, the averaging after the last round, trains no more.
-        states = [view.state(peer) for peer in leaders if view.merging(peer) is None]
+        states = [view.state(peer) for peer in peers_to_follow if view.merging(peer) is None]
         can_mix_diverged_models = self._job.exchanges_over_rounds
-        has_trained_with_others = position.was_joint
+        has_trained_with_others = position.had_partners
         return (
             can_mix_diverged_models
             and has_trained_with_others
             and any(state is not None and state.life.is_active for state in states)
         )
 
-    def _rejoin(self, leaders: tuple[str, ...]) -> None:
-        """Jump to the round of the `leaders` with this peer's own model."""
+    def _rejoin(self, peers_to_follow: tuple[str, ...]) -> None:
+        """Jump to the round of the `peers_to_follow` with this peer's own model."""
         before = self._local.progress.position.round
-        self._counter.end_round(self._bootstrapper.take_up_round(leaders), counts=True)
+        self._counter.end_round(self._bootstrapper.take_up_round(peers_to_follow), counts=True)
         self._exchange.on_rounds_skipped(self._local.progress.position.round - before)
         self._local.report(
             "train.rejoined", {"round": self._local.progress.position.round, "from": before}

@@ -264,8 +264,8 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
         return CLOSED.format(run=run, further=new_recipients)
     # Case 2: each member has its own model from the earlier run. A job with a joint model would
     # give one of these models to all.
-    if earlier is None or not exchange_of(earlier).is_joint:
-        return OWN_MODEL.format(run=run) if exchange_of(job).is_joint else ""
+    if earlier is None or not exchange_of(earlier).is_all_or_nothing:
+        return OWN_MODEL.format(run=run) if exchange_of(job).is_all_or_nothing else ""
     # Case 3: the earlier run had a joint model, but layers that were personal would now be sent.
     if not set(earlier.model.personal) <= set(job.model.personal):
         return PERSONAL.format(run=run)

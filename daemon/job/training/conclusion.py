@@ -158,7 +158,7 @@ class Conclusion:
         # one model, wait briefly for the hashes of their models. Then store who has trained the
         # run.
         why_withheld = self._owners.post()
-        if self._exchange.is_joint or self._local.ends_with_merge(job):
+        if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()
         await self._owners.enter()
         self._last_complete.on_end()
@@ -244,7 +244,7 @@ class Conclusion:
         # The wait ends if there is a partner, a neighbour whose round this peer should jump to, or
         # a further neighbour that has finished alone, with which this peer can train on.
         while not self._counter.partners() and self._finished_alone() <= known_finished_alone:
-            if self._counter.leaders():
+            if self._counter.peers_to_follow():
                 return
             await local.changed()
 

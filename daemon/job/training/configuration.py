@@ -75,7 +75,7 @@ class Start:
     tensors: Payload  # the payload of that reply: the names and shapes of the model's tensors
     folder: Path  # the folder of the run's checkpoints
     history: Sequence[RoundResult]  # the run's last stored rounds, oldest first
-    was_joint: bool  # whether this peer has trained the model with others
+    had_partners: bool  # whether this peer has trained the model with others
     lies: bool  # True if this peer sends forged models, for tests of robustness
     owner: PrivacySettings  # the owner's privacy limits, which hold over all jobs
     stage: Scope  # sets the activity that the job's status shows
@@ -311,7 +311,7 @@ class Configuration:
             tensors,
             folder=self.folder(posted),
             history=history,
-            was_joint=await self._was_joint(configured.continues or posted.run, history),
+            had_partners=await self._had_partners(configured.continues or posted.run, history),
             lies=bool(self._config.lie.attack),
             owner=self._config.privacy,
             stage=stage,
@@ -392,7 +392,7 @@ class Configuration:
         is_compared = await self._store.in_thread(self._store.get, COMPARED) == run
         return digest if is_compared else f"{LENIENT}{digest}"
 
-    async def _was_joint(self, run: str, history: list[RoundResult]) -> bool:
+    async def _had_partners(self, run: str, history: list[RoundResult]) -> bool:
         """Whether this peer has trained a run together with others. For runs of earlier releases,
         only the stored rounds show that.
         """

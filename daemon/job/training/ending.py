@@ -82,7 +82,7 @@ class Ending:
         # All other scripts have ended too, except at interrupted members, which may return.
         if local.members.others_ended:
             return self._may_return()
-        if self._exchange.lockstep and not self._exchange.is_joint:
+        if self._exchange.lockstep and not self._exchange.is_all_or_nothing:
             return self._neighbours_left_behind()
         return set()
 
@@ -185,7 +185,7 @@ class Ending:
             peer for peer, state in local.view.states().items() if state.life is State.FINISHED
         }
         # No model prevails if none is finished, or in jobs whose peers do not adopt a final model.
-        if not finished or job.training.on_converged == "stop" or self._exchange.is_joint:
+        if not finished or job.training.on_converged == "stop" or self._exchange.is_all_or_nothing:
             return False
         if why_models_differ(job, is_merged=local.ends_with_merge(job)):
             return False
@@ -203,7 +203,7 @@ class Ending:
     def _lacks_updates(self) -> bool:
         """Whether too few members can still add an update for a secure sum."""
         local = self._local
-        if not self._exchange.is_joint:
+        if not self._exchange.is_all_or_nothing:
             return False
         if not local.trainers.have_too_few_updates(self._job.peers_needed):
             return False

@@ -10,10 +10,10 @@ secure aggregation, all members share one *joint* model.
 Rules kept here:
 - the donor is the founder, because its script may have a pretrained model. If the founder has no
   script, the donor is the live member with the lowest id;
-- the founder's script is awaited for FOUNDER_S, and as long as training could not begin anyway;
+- the founder's script is awaited for LEADER_S, and as long as training could not begin anyway;
 - a neighbour that has already begun to train is preferred to both, even by the founder, because
   that neighbour would not change its model;
-- releases before FOUNDER_SINCE always wait for the member with the lowest id. A peer does the same
+- releases before LEADER_SINCE always wait for the member with the lowest id. A peer does the same
   if the founder is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same weights by themselves;
@@ -42,10 +42,10 @@ from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.records import State as MemberState
 
-FOUNDER_SINCE = 18  # the first protocol version that prefers the founder's weights
+LEADER_SINCE = 18  # the first protocol version that prefers the founder's weights
 # How long to wait for the founder's script. A guess at how long a script needs to load a pretrained
 # model and its data. The founder may have no script.
-FOUNDER_S = 120.0
+LEADER_S = 120.0
 # How long a script waits for the weights of the member with the lowest id; it may have no script.
 LOWEST_ID_S = 10.0
 RETRY_S = 1.0
@@ -62,14 +62,14 @@ class FirstWeights:
     """Chooses the first weights of one run at this peer, and tells its script and its owner."""
 
     def __init__(
-        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, founder: str | None
+        self, local: LocalPeer, learner: Learner, *, run: str, job: Job, leader: str | None
     ) -> None:
-        """`founder` is the job's author, None in a network without certificates."""
+        """`leader` is the job's author, None in a network without certificates."""
         self._local = local
         self._learner = learner
         self._run = run
         self._job = job
-        self._founder = founder
+        self._leader = leader
         self._me = local.overlay.my_id
         # After a restart, the status says again whose weights this run has started from.
         stored = json.loads(local.store.get(STORED, "{}")) if job.trains_script else {}
@@ -86,16 +86,17 @@ class FirstWeights:
 
     def goes_first(self, peer: str) -> bool:
         """Whether a neighbour's model wins over this peer's, if both begin at the same time."""
-        involves_founder = self._job.trains_script and self._founder in (peer, self._me)
-        if involves_founder and self._local.overlay.version_of(peer) >= FOUNDER_SINCE:
-            return peer == self._founder
+        involves_leader = self._job.trains_script and self._leader in (peer, self._me)
+        if involves_leader and self._local.overlay.version_of(peer) >= LEADER_SINCE:
+            return peer == self._leader
         return peer < self._me  # the lower id wins
 
-    async def choose(self, start_from: StartFrom, *, is_joint: bool = False) -> None:
+    async def choose(self, start_from: StartFrom, *, is_all_or_nothing: bool = False) -> None:
         """Take a neighbour's weights, or wait until it is clear that this peer's own weights are
         the first weights.
 
-        `start_from` downloads a donor's model. `is_joint` is true if the job has a joint model.
+        `start_from` downloads a donor's model. `is_all_or_nothing` is true if the job has a joint
+        model.
         """
         local = self._local
         began = trio.current_time()
@@ -109,8 +110,8 @@ class FirstWeights:
             # Step 1: if a neighbour has begun, take its weights; prefer the founder. With a joint
             # model, try all such neighbours. Equal hashes save the download.
             begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
-            donors = sorted(begun_neighbours, key=lambda peer: peer != self._founder)
-            for donor in donors if is_joint else donors[:1]:
+            donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
+            for donor in donors if is_all_or_nothing else donors[:1]:
                 if own_sha256 and own_sha256 == self._hash_at(donor):
                     local.progress.start.first_sha256 = own_sha256
                     self._show(f"those of this peer's script, the same as {local.name_of(donor)}'s")
@@ -123,7 +124,7 @@ class FirstWeights:
             # None means not to wait. A joint model has further reasons to wait, which also replace
             # a SILENT_WAIT.
             wait_reason = self._why_wait(trio.current_time() - began)
-            if is_joint and not wait_reason:
+            if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_given_out(donors) or wait_reason
             if wait_reason is None:
                 break
@@ -178,9 +179,9 @@ class FirstWeights:
 
     def _describe_donor(self, donor: str) -> str:
         name = self._local.name_of(donor)
-        if donor == self._founder:
+        if donor == self._leader:
             return f"{name}, who founded the run"
-        if self._founder == self._me:
+        if self._leader == self._me:
             return (
                 f"{name}, who had begun before this script attached. To start from your own, submit"
                 " the job again with --fresh and a higher training.min_peers"
@@ -204,9 +205,9 @@ class FirstWeights:
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
             return SILENT_WAIT  # that peer is fetching a model, so a neighbour of it has begun
-        if self._founder == self._me:
+        if self._leader == self._me:
             return None
-        if reason := self._why_wait_for_founder(states, ready, waited_s):
+        if reason := self._why_wait_for_leader(states, ready, waited_s):
             return reason
         # The founder is not awaited, so the lowest id wins. At first, wait for any live member with
         # a lower id. After LOWEST_ID_S, wait only for those whose scripts are attached.
@@ -228,7 +229,7 @@ class FirstWeights:
         needed = self._job.peers_needed
         return f"{present} of at least {needed} scripts are here" if present < needed else ""
 
-    def _why_wait_for_founder(
+    def _why_wait_for_leader(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
         """Say why this peer waits for the founder's script; '' if it does not wait. `ready` has the
@@ -236,23 +237,23 @@ class FirstWeights:
         """
         local = self._local
         overlay = self._local.overlay
-        founder = self._founder
+        leader = self._leader
         learner_ids = {
             member.record.peer_id
             for member in overlay.members.members()
             if member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
         # Do not wait for a founder that does not train, is blocked, or runs an older release.
-        if founder is None or founder not in learner_ids or local.trust.blocks(founder):
+        if leader is None or leader not in learner_ids or local.trust.blocks(leader):
             return ""
-        if founder in overlay.links and overlay.version_of(founder) < FOUNDER_SINCE:
+        if leader in overlay.links and overlay.version_of(leader) < LEADER_SINCE:
             return ""
-        state = states.get(founder)
-        if state is not None and state.layout and founder not in ready:
+        state = states.get(leader)
+        if state is not None and state.layout and leader not in ready:
             return ""  # the founder's model does not fit this peer's
-        reason = f"waiting for the first weights from the script of {local.name_of(founder)}"
+        reason = f"waiting for the first weights from the script of {local.name_of(leader)}"
         # The founder's script is attached, and is about to begin.
-        if founder in ready and states[founder].life is State.STARTING:
+        if leader in ready and states[leader].life is State.STARTING:
             return reason
         # While training could not begin anyway (too few peers, or a pause), waiting costs nothing.
         # Members without a link to this peer are counted as present, because their state is
@@ -263,6 +264,6 @@ class FirstWeights:
             return f"{reason}; {present} of at least {needed} peers are here"
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
-        # Otherwise wait at most FOUNDER_S, and only while the founder's script may still attach.
-        may_come = founder in live and (state is None or state.life in EXPECTED)
-        return f"{reason}, at most {FOUNDER_S:g} s" if may_come and waited_s < FOUNDER_S else ""
+        # Otherwise wait at most LEADER_S, and only while the founder's script may still attach.
+        may_come = leader in live and (state is None or state.life in EXPECTED)
+        return f"{reason}, at most {LEADER_S:g} s" if may_come and waited_s < LEADER_S else ""

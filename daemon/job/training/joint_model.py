@@ -1,6 +1,6 @@
 """Brings a peer to the *joint model*: the one model that all members share in a job with secure
-aggregation (`Exchange.is_joint`). A *donor* is a neighbour that gives its model, and the *leaders*
-are the neighbours whose joint model is later than this peer's.
+aggregation (`Exchange.is_all_or_nothing`). A *donor* is a neighbour that gives its model, and the
+*leaders* are the neighbours whose joint model is later than this peer's.
 
 Terms:
 - a *run* is one training of a job, and each submission of a job starts a new run;
@@ -14,7 +14,7 @@ Rules kept here:
 - a peer never keeps its own model if a later joint model exists, even after its last round;
 - the first model of a run is the job's initial model, a joint model of an earlier run, or the
   weights of one training script (`first_weights`). If the members' first models differ, the
-  exchange names the `leaders`;
+  exchange names the `peers_to_follow`;
 - a donor that gives no model, or another model than it has announced, is skipped.
 """
 
@@ -61,7 +61,7 @@ class JointModel:
         """
         if not await self._take_later_model(own_state):
             if not own_state.trained and self._job.trains_script:
-                await self._first_weights.choose(self._take, is_joint=True)
+                await self._first_weights.choose(self._take, is_all_or_nothing=True)
             elif self._continued_run:
                 await self._first_weights.on_replaced(
                     f"the joint model of run {self._continued_run}. To start anew, submit the job"
@@ -83,7 +83,9 @@ class JointModel:
             for peer in view.donors(own_state, min_round=0)
         }
         ahead = [peer for peer in ranks if ranks[peer] > own_rank]
-        for donor in sorted(self._in_turn(ahead), key=ranks.__getitem__, reverse=True):
+        for donor in sorted(
+            self._starting_after_own_id(ahead), key=ranks.__getitem__, reverse=True
+        ):
             if (round := await self._take([donor])) is not None:
                 resumes_own_checkpoint = own_state.round and not self._continued_run
                 if not resumes_own_checkpoint:
@@ -91,23 +93,23 @@ class JointModel:
                 return True
         return False
 
-    def leaders(self) -> tuple[str, ...]:
+    def peers_to_follow(self) -> tuple[str, ...]:
         """The neighbours whose model this peer has to take now."""
-        return self._exchange.leaders()
+        return self._exchange.peers_to_follow()
 
-    def goes_back(self, leaders: tuple[str, ...]) -> bool:
+    def goes_back(self, peers_to_follow: tuple[str, ...]) -> bool:
         """Return False: of two joint models the later one wins, so no peer goes back to an earlier
         round."""
         return False
 
-    async def follow(self, leaders: tuple[str, ...]) -> bool:
-        """Take the model of one of the `leaders`.
+    async def follow(self, peers_to_follow: tuple[str, ...]) -> bool:
+        """Take the model of one of the `peers_to_follow`.
 
         Returns True even if the model did not arrive, so that the caller does not train: there may
         be other leaders, and an update of an outdated model is of no use.
         """
         local = self._local
-        donor = self._in_turn(leaders)[0]
+        donor = self._starting_after_own_id(peers_to_follow)[0]
         is_first_model = not local.progress.position.round
         local.report("train.behind", {"round": local.progress.position.round})
         if (round := await self._take([donor])) is None:
@@ -116,7 +118,7 @@ class JointModel:
         await self._exchange.take_up_model()
         # The same donor has given the same round again, and still leads. So its model is not what
         # it announced.
-        if self._last_taken == (donor, round) and donor in self.leaders():
+        if self._last_taken == (donor, round) and donor in self.peers_to_follow():
             self._exchange.on_not_given(donor)
         self._last_taken = donor, round
         is_model_trained = round or local.progress.position.earlier  # in this or an earlier run
@@ -135,7 +137,7 @@ class JointModel:
             self._counter.continue_at(round)
         return round
 
-    def _in_turn(self, donors: Sequence[str]) -> list[str]:
+    def _starting_after_own_id(self, donors: Sequence[str]) -> list[str]:
         """Sort the donors by id, starting with the first id after this peer's. So different peers
         ask different donors first.
         """

@@ -143,8 +143,8 @@ class Loop:
         # Waits until a training script connects, after the previous script was lost.
         self._await_script = start.await_script
         # The time until which the loop waits for the first links (see FIRST_LINK_S).
-        # `was_joint` says that this peer has trained the model with others before.
-        expects_partners = start.was_joint or job.experiment.number > 0
+        # `had_partners` says that this peer has trained the model with others before.
+        expects_partners = start.had_partners or job.experiment.number > 0
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
@@ -191,8 +191,8 @@ class Loop:
         # The parts that get this peer a model: `FirstWeights` for the initial weights,
         # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for following the
         # leaders.
-        founder = start.posted.brief()["author"]
-        first_weights = FirstWeights(local, learner, run=setup.run, job=job, founder=founder)
+        leader = start.posted.brief()["author"]
+        first_weights = FirstWeights(local, learner, run=setup.run, job=job, leader=leader)
         self._first_weights = first_weights
         self._bootstrapper = Bootstrapper(
             local,
@@ -207,7 +207,7 @@ class Loop:
         )
         self._catch_up: CatchUp | JointModel = (
             JointModel(setup, exchange, counter, self._bootstrapper.start_from, first_weights)
-            if exchange.is_joint
+            if exchange.is_all_or_nothing
             else CatchUp(setup, exchange, counter, self._bootstrapper, first_weights)
         )
         # The parts for the end of the run, which see to it that all peers have the same final
@@ -253,11 +253,11 @@ class Loop:
             # Step 2: catch up. After a network split, the leaders can be in an earlier round than
             # this peer; then the run restarts. If their models do not arrive, train a round anyway,
             # except with a joint model.
-            if leaders := self._catch_up.leaders():
-                if self._catch_up.goes_back(leaders):
+            if peers_to_follow := self._catch_up.peers_to_follow():
+                if self._catch_up.goes_back(peers_to_follow):
                     await self._checkpoints.save()
                     return
-                if await self._catch_up.follow(leaders):
+                if await self._catch_up.follow(peers_to_follow):
                     continue
             if self._has_no_next_round:
                 continue
@@ -273,7 +273,7 @@ class Loop:
         await self._end(end_reason)
         # Stay available afterwards. Other peers may still have a later model, or may return so that
         # a peer that has finished alone can go on.
-        if self._exchange.is_joint:
+        if self._exchange.is_all_or_nothing:
             await self._follow_after_end(end_reason)
         elif self._conclusion.may_resume:
             await self._conclusion.until_others_return()
@@ -409,7 +409,9 @@ class Loop:
         """Whether the run is over, or this peer's joint model is outdated. In both cases, the loop
         need not wait for a next round.
         """
-        return self._ending.is_due() or (self._exchange.is_joint and bool(self._catch_up.leaders()))
+        return self._ending.is_due() or (
+            self._exchange.is_all_or_nothing and bool(self._catch_up.peers_to_follow())
+        )
 
     def _expects_links(self, present: int) -> bool:
         """Whether this peer has just started, and none of the others has reported its state."""
@@ -495,7 +497,8 @@ class Loop:
             await self._work.await_script(self._await_script)
             self._optimizers.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
-            self._ledger.replan()  # another script may use other settings for differential privacy
+            # Another script may use other settings for differential privacy.
+            self._ledger.reschedule()
             await self._exchange.take_up_model()
             return None
         return result
@@ -551,10 +554,10 @@ class Loop:
 
     async def _end(self, reason: str) -> None:
         """After the last round: complete the open exchanges, finish, merge, save, and report."""
-        is_joint = self._exchange.is_joint
+        is_all_or_nothing = self._exchange.is_all_or_nothing
         # Step 1: take the latest joint model, if another member has completed more rounds.
-        while is_joint and (leaders := self._catch_up.leaders()):
-            await self._catch_up.follow(leaders)
+        while is_all_or_nothing and (peers_to_follow := self._catch_up.peers_to_follow()):
+            await self._catch_up.follow(peers_to_follow)
         reason = self._ending.reason or reason
         # `repeats` counts how often the last round was repeated without partners. The final model
         # keeps that count, which may be cleared below.
@@ -573,18 +576,18 @@ class Loop:
         async with self._round_lock:
             has_finished = await self._work.finish(self._stage)
         # Step 4: merge (a joint model is equal at all peers already), then save and report.
-        if not is_joint and self._local.ends_with_merge(self._job):
+        if not is_all_or_nothing and self._local.ends_with_merge(self._job):
             await self._merge()
-        await self._conclusion.conclude(reason, is_new_model=is_joint or has_finished)
+        await self._conclusion.conclude(reason, is_new_model=is_all_or_nothing or has_finished)
 
     async def _follow_after_end(self, reason: str) -> None:
         """Take each later joint model, until cancelled: the others may have completed a round that
         this peer has missed, or another group may have trained out of its reach."""
         while True:
-            if not (leaders := self._catch_up.leaders()):
+            if not (peers_to_follow := self._catch_up.peers_to_follow()):
                 await self._local.changed()
                 continue
-            await self._catch_up.follow(leaders)
+            await self._catch_up.follow(peers_to_follow)
             if self._local.progress.state is State.BOOTSTRAPPING:  # the model has arrived
                 await self._end(reason)
 

@@ -46,7 +46,7 @@ GRACE_S = 10.0
 # owner.
 TEMPORARY_REASONS = (
     "",
-    reasons.TURN,
+    reasons.TIME_SLICE,
     reasons.PREPARING,
     reasons.ENDED,
     reasons.STALLED,
@@ -69,7 +69,7 @@ class PeopleWait:
         self._starts_script = starts_script
         # The status that describes a fault of this peer's own data or script, or None.
         self._own_fault: Status | None = None
-        self._turn = 0
+        self._time_slice = 0
         # The last run that has finished here. A job that gives way shows another state.
         self._finished_run = ""
 
@@ -81,12 +81,12 @@ class PeopleWait:
             self.look_at = math.inf
             self._local.touch()
 
-    def update(self, job: Job | None, turn: int) -> None:
+    def update(self, job: Job | None, time_slice: int) -> None:
         """Compute `status` again. `job` is None while the job may not run here for another reason.
-        `turn` is the number of the current turn.
+        `time_slice` is the number of the current turn.
         """
-        if job is None or turn != self._turn:
-            self._turn = turn
+        if job is None or time_slice != self._time_slice:
+            self._time_slice = time_slice
             self.try_again()
         status = None
         if job is not None:
@@ -130,7 +130,7 @@ class PeopleWait:
         if local.pause:
             command = "gossipctl train resume" if local.paused else "gossipctl job resume"
             resume = Remedy(f"to go on: {command}", page="")
-            code = reasons.PAUSED if local.paused else reasons.TURN
+            code = reasons.PAUSED if local.paused else reasons.TIME_SLICE
             return _giving_way(Message(f"training is paused {local.pause}", resume), code)
         if self._has_unapproved_sites(job):
             approve = Remedy("run: gossipctl job approve", page="approve them")
@@ -196,7 +196,7 @@ class PeopleWait:
         return awaited
 
 
-def _giving_way(reason: Message, code: str = reasons.TURN) -> Status:
+def _giving_way(reason: Message, code: str = reasons.TIME_SLICE) -> Status:
     """Return the status of a job that gives way. The default `code` tells the other members that
     this peer will become ready without any person.
     """

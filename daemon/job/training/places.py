@@ -2,8 +2,8 @@
 
 A job trains in a child process, its *learner*. Only `learner.jobs_at_once` learners may run at a
 time. The right to run a learner is called a *place*. If more jobs want a place, they take *turns*
-of TURN_S seconds. Each job's supervisor asks `Places.has` before it starts a learner, and while the
-learner runs.
+of TIME_SLICE_S seconds. Each job's supervisor asks `Places.has` before it starts a learner, and
+while the learner runs.
 
 Rules kept here:
 - all peers assign the turns by the clock and in the same order, so that all peers of a job train it
@@ -20,7 +20,7 @@ from collections.abc import Callable
 
 import trio
 
-TURN_S = 600.0  # long, because a learner takes seconds to start
+TIME_SLICE_S = 600.0  # long, because a learner takes seconds to start
 
 
 class Places:
@@ -45,9 +45,9 @@ class Places:
         self._waiting: set[str] = set()  # the jobs that wait for people
 
     @property
-    def turn(self) -> int:
+    def time_slice(self) -> int:
         """The number of the current turn."""
-        return int(self._clock() // TURN_S)
+        return int(self._clock() // TIME_SLICE_S)
 
     def set_waiting(self, job: str, is_waiting: bool) -> None:
         """Record whether a job waits for people. While it does, it gets only a place that is left
@@ -74,18 +74,18 @@ class Places:
         """Whether a job may have a learner now. A job that wants no place may keep its learner
         while a place is free.
         """
-        jobs_with_place = self._in_turn()[: self._count]
+        jobs_with_place = self._by_precedence()[: self._count]
         return job in jobs_with_place or (
             job not in self._wanting and len(jobs_with_place) < self._count
         )
 
-    def _in_turn(self) -> list[str]:
+    def _by_precedence(self) -> list[str]:
         """Return the jobs that want a place, in the order in which they get places in this turn."""
         all_jobs = self._order()
-        turn = self.turn
+        time_slice = self.time_slice
         # Rotate the common order by one position in each turn.
         position_by_job = {
-            job: (index - turn) % len(all_jobs) for index, job in enumerate(all_jobs)
+            job: (index - time_slice) % len(all_jobs) for index, job in enumerate(all_jobs)
         }
         return sorted(
             self._wanting,
@@ -101,6 +101,6 @@ class Places:
         cancelled.
         """
         while True:
-            await trio.sleep(TURN_S - self._clock() % TURN_S)
+            await trio.sleep(TIME_SLICE_S - self._clock() % TIME_SLICE_S)
             if len(self._wanting) > self._count:
                 self._touch()

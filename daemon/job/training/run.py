@@ -161,7 +161,7 @@ class Run:
         )
         self.exchange = exchange_of(job)(setup)
         self._counter = RoundCounter(
-            setup, self.exchange, history=start.history, was_joint=start.was_joint
+            setup, self.exchange, history=start.history, had_partners=start.had_partners
         )
         # The end of the run: the merge, and the comparison of the members' final models.
         final_models = FinalModels(local, notices)
@@ -298,7 +298,7 @@ class Run:
         """Replace the model by that of a safetensors file, and save a checkpoint. `name` is the
         owner's name for the file, if `path` is a copy. Raises LearnerFailed, LearnerDied,
         OSError."""
-        if self.exchange.is_joint:
+        if self.exchange.is_all_or_nothing:
             raise LearnerFailed("job", NO_IMPORT)
         # A sandboxed learner may get a copy as `file`. `run_in` lets the import finish even if the
         # caller is cancelled.
@@ -314,7 +314,7 @@ class Run:
         if want.stream == TENSORS:
             return Blob(0, self._configured.layout, 0, self._tensors)
         # With a joint model, always serve: a slower member may need a part of the last secure sum.
-        if not self.exchange.is_joint:
+        if not self.exchange.is_all_or_nothing:
             self._check_serving()
         if want.stream == MERGE:
             return self.merging.provide(peer, want)

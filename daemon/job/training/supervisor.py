@@ -74,10 +74,10 @@ MAX_RESTART_S = 60.0
 STABLE_S = 120.0
 # Errors that a restart does not solve: a user must change the job or this peer's configuration.
 PERMANENT = ("job", "layout", "checkpoint")
-IN_TURN = Status(
+AWAITS_TIME_SLICE = Status(
     State.STOPPED,
     Message("another job of this peer has its turn (learner.jobs_at_once)"),
-    reasons.TURN,
+    reasons.TIME_SLICE,
 )
 APPROVE = Remedy(
     "look at it and approve it with: gossipctl job approve", page="look at it and approve it"
@@ -231,7 +231,7 @@ class Supervisor:
 
     def _follow_people(self) -> None:
         """Let other jobs go first while this one waits for people."""
-        self.people.update(self._runnable, self._places.turn)
+        self.people.update(self._runnable, self._places.time_slice)
         self._places.set_waiting(self._config.job, self.people.status is not None)
 
     def restart(self) -> None:
@@ -377,7 +377,7 @@ class Supervisor:
             # Step 3: ask for a place, or withdraw the request (None) if there is an obstacle.
             places.want(job_id, self._config.priority if obstacle is None else None)
             if obstacle is None and not places.has(job_id):
-                obstacle = self.people.status or IN_TURN
+                obstacle = self.people.status or AWAITS_TIME_SLICE
             self._local.status.on_obstacle(obstacle)
             if obstacle is None and posted is not None:
                 self._resting = {}

@@ -68,7 +68,7 @@ class Templates:
         self._defaults = defaults
         self._experiments = experiments
         # A run of an earlier release whose rounds a script has planned, or ''.
-        self._planned_run = ""
+        self._fitted_run = ""
 
     async def restore(self, peer_dir: Path) -> None:
         """Find out whether a script has planned the rounds of a job of an earlier release."""
@@ -79,13 +79,13 @@ class Templates:
         # assuming the same job with the default rounds. If the audit log knows that name, and no
         # round is stored under it, a script has replaced the default before any training.
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
-        unplanned = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
+        unfitted = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
         store = self._local.store
         # If the log cannot be read, the script reports the length that it finds.
         with contextlib.suppress(OSError):
-            was_posted = await store.in_thread(audit.about_run, peer_dir, unplanned)
-            if was_posted and unplanned not in await store.in_thread(store.runs):
-                self._planned_run = posted.run
+            was_posted = await store.in_thread(audit.about_run, peer_dir, unfitted)
+            if was_posted and unfitted not in await store.in_thread(store.runs):
+                self._fitted_run = posted.run
 
     def current(self) -> Job:
         """Return the job from which this peer's script makes a new run."""
@@ -95,7 +95,7 @@ class Templates:
         if posted is None:
             return default_script_job()
         template = template_of(posted.job, self._defaults.current() or Choice())
-        if posted.run != self._planned_run:
+        if posted.run != self._fitted_run:
             return template
         # A script has set the rounds under an earlier release (see `restore`), so they are open.
         length = dict(written_length(template))
@@ -134,7 +134,7 @@ class Templates:
             return replace(template, study=job.study)
         return as_written(replace(job, experiment=Experiment()), written_length(job))
 
-    def with_last_plan(self, job: Job) -> Job:
+    def with_last_fit(self, job: Job) -> Job:
         """Return an owner's `job` with the current run's plan filled in, if the job continues that
         run.
 
@@ -162,7 +162,7 @@ class Templates:
         algorithm = replace(job.algorithm, weighting=weighting)
         return replace(job, algorithm=algorithm, algorithm_keys=keys)
 
-    def is_late_plan(self, job: Job, runs: Sequence[SavedRun]) -> bool:
+    def is_late_fit(self, job: Job, runs: Sequence[SavedRun]) -> bool:
         """Whether a script's `job` is only a new plan for a version that has already trained.
         `runs` are the saved runs, the newest first.
         """
@@ -170,8 +170,8 @@ class Templates:
         if posted is None:
             return False
         # The job is only a new plan if it differs in nothing but its length and algorithm.
-        with_posted_plan = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
-        if with_posted_plan != posted.job:
+        with_posted_fit = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
+        if with_posted_fit != posted.job:
             return False
         states = (self._local.train_state(), *self._local.view.states().values())
         rounds = [state.round for state in states if state.run == posted.run]

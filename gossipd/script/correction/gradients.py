@@ -150,8 +150,8 @@ class GradientCorrection:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
         # Own sums were cleared by `write_mean`, and have since added up the steps of the lag.
-        has_sums_of_lag = self._is_mean_written and not self._is_in_place
-        if not has_sums_of_lag:
+        has_sums_of_overlap = self._is_mean_written and not self._is_in_place
+        if not has_sums_of_overlap:
             self._clear_sums()
         self._is_mean_written = False
         self._drop_lookaheads()

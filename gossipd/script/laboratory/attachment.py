@@ -33,7 +33,7 @@ from gossipd.script.laboratory.pooled_gradients import PooledGradients
 from gossipd.script.metrics.evaluations import Metrics
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.runs.connecting import try_to_connect
-from gossipd.script.runs.run_length import Planner
+from gossipd.script.runs.run_length import JobFitter
 from gossipd.script.transport.connection import Attachment
 from gossipd.script.transport.handshake import Hello
 from gossipd.system.files import write_whole
@@ -52,19 +52,19 @@ class Laboratory:
     """A script's connection to the laboratory, for one call of `attach`."""
 
     def __init__(
-        self, folder: Path, planner: Planner, trained: TrainedModel, optimizers: Optimizers | None
+        self, folder: Path, fitter: JobFitter, trained: TrainedModel, optimizers: Optimizers | None
     ) -> None:
         """Read SETUP from the owner's `folder`, and prepare the script for the simulation.
 
-        `planner` adds the script's planned length to the job. `trained` is the script's model.
+        `fitter` adds the script's planned length to the job. `trained` is the script's model.
         """
         import torch
 
         setup = json.loads((folder / SETUP).read_bytes())
         self._folder = folder
-        self._job = planner.planned(setup["job"])
+        self._job = fitter.fitted(setup["job"])
         self._trained = trained
-        self._planned_steps = planner.steps
+        self._wanted_steps = fitter.steps
         # When the script has asked gossipd which part of a shared data set is this owner's.
         self._asked_for_part_at = asked_for_part_at()
         self._has_connected = False
@@ -121,7 +121,7 @@ class Laboratory:
             # False for a Flower client, which trains a whole round in one call.
             "has_single_steps": hello.follows_clock,
             "asked_for_part_at": self._asked_for_part_at,
-            "steps": self._planned_steps,
+            "steps": self._wanted_steps,
         }
         write_whole(self._folder / PROPOSAL, json.dumps(proposal).encode(), sync="nothing")
         while (attachment := try_to_connect(target, self._trained.weights, hello)) is None:

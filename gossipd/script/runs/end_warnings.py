@@ -28,15 +28,15 @@ class EndWarnings:
         """A trainer's callback disables the warnings, because it stops the training itself."""
         self._is_enabled = is_enabled
 
-    def on_attached(self, planned_steps: int, *, steps_left: int, is_by_clock: bool) -> None:
+    def on_attached(self, wanted_steps: int, *, steps_left: int, is_by_clock: bool) -> None:
         """Warn if the job may end before the steps that the script plans."""
         if not self._is_enabled:
             return
         if is_by_clock:
-            say(BY_CLOCK.format(planned_steps))
-        elif planned_steps > steps_left:
+            say(BY_CLOCK.format(wanted_steps))
+        elif wanted_steps > steps_left:
             say(
-                f"the job ends after {steps_left} more steps, before this script's {planned_steps}:"
+                f"the job ends after {steps_left} more steps, before this script's {wanted_steps}:"
                 " save the model when peer.finished is true"
             )
 

@@ -34,7 +34,7 @@ from gossipd.script.runs.config import (
 )
 from gossipd.script.runs.config_values import run_in_words, why_no_text
 from gossipd.script.runs.credentials import is_credential
-from gossipd.script.runs.run_length import Planner
+from gossipd.script.runs.run_length import JobFitter
 from gossipd.script.terminal import say
 from gossipd.script.transport.handshake import Hello, Welcome
 from gossipd.script.transport.segments import BYTES_PER_VALUE
@@ -97,8 +97,8 @@ def check_run_name(name: object) -> None:
 class RunRequest:
     """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
 
-    def __init__(self, target: Target, name: str, planner: Planner, ranks: Ranks) -> None:
-        """`name` is the script's name for the run, or ''. `planner` fits a new run's length to the
+    def __init__(self, target: Target, name: str, fitter: JobFitter, ranks: Ranks) -> None:
+        """`name` is the script's name for the run, or ''. `fitter` fits a new run's length to the
         script. All processes of the script (`ranks`) call this. Raises Refused.
         """
         self.welcome: Welcome | None = None
@@ -106,7 +106,7 @@ class RunRequest:
         self.socket = str(target.socket_path)
         self._target = target
         self._name = name
-        self._planner = planner
+        self._fitter = fitter
         # What the script has declared with `gossipd.config`. Its `followed` is the number of the
         # leader's experiment from which the `values` came, or 0 if they are the script's own.
         self._declared = declared_config()
@@ -174,11 +174,11 @@ class RunRequest:
         if not self._is_plain:
             self._declared.experiments[self.socket] = location.experiment
         if not (location.is_finished or self.follows_other_run):
-            self._planner.explain()
+            self._fitter.explain()
 
     def _attach_to_current_job(self, hello: Hello) -> Location:
         """Let a plain script attach to the current job, after it has fitted that to its plan."""
-        self._planner.plan(hello.why_uncorrected or "")
+        self._fitter.fit_current(hello.why_uncorrected or "")
         return Location()
 
     def _ask(self) -> FoundRun:
@@ -196,7 +196,7 @@ class RunRequest:
         uncorrected = hello.why_uncorrected or ""
         self._confirm_credentials()
         try:
-            self._planner.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
+            self._fitter.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:
             if error.exit_code in (UNREACHABLE, TIMED_OUT):
                 return self._after_error(error)

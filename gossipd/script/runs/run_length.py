@@ -80,7 +80,7 @@ class _ScriptJob:
     submit_condition: dict[str, str] = field(default_factory=dict)
 
     @property
-    def knows_plans(self) -> bool:
+    def keeps_written_length(self) -> bool:
         """Whether the daemon stores the written length apart from the plan. Such a daemon also
         ignores a plan that comes after the first round.
         """
@@ -91,17 +91,17 @@ class _ScriptJob:
         """Whether the daemon's `job.submit` is known to accept the parameters `uncorrected` and
         `has_samples`. A daemon that shows chosen keys or a written length is new enough.
         """
-        return bool(self.chosen_keys) or self.knows_plans
+        return bool(self.chosen_keys) or self.keeps_written_length
 
     @property
     def may_change(self) -> bool:
         """Whether this peer may submit a plan for the job. A run of a numbered experiment (see
-        `gossipd.config`) got its plan when it was submitted, in `Planner.submit`.
+        `gossipd.config`) got its plan when it was submitted, in `JobFitter.submit`.
         """
-        is_planned = bool(self.settings.get("experiment", {}).get("number"))
+        is_fitted = bool(self.settings.get("experiment", {}).get("number"))
         # An older daemon would accept a late plan and restart the run. So with such a daemon, this
         # peer checks for itself that no round has been trained.
-        return self.is_own and not is_planned and (self.knows_plans or not self.has_rounds)
+        return self.is_own and not is_fitted and (self.keeps_written_length or not self.has_rounds)
 
     def as_written(self, job: JobTable) -> JobTable:
         """Return a complete `job` with only those keys of the length that the owner has written."""
@@ -119,7 +119,7 @@ class _ScriptJob:
         return {**job, "training": training}
 
 
-class Planner:
+class JobFitter:
     """Fits the job of each new run to one script, if its peer may decide that."""
 
     def __init__(
@@ -146,57 +146,57 @@ class Planner:
         self._has_samples = has_samples
         self._passes_samples = passes_samples
         # The id of the last run for which this script has made a plan, so that it makes only one.
-        self._planned_run = ""
+        self._fitted_run = ""
         self._explained: set[str] = set()  # the lines that `explain` has printed
 
-    def plan(self, uncorrected: str) -> None:
+    def fit_current(self, uncorrected: str) -> None:
         """Submit what the script decides about the current run, once for each run. `uncorrected`
         says why its gradients cannot be corrected, or is ''."""
         job = _script_job(self._target)
-        if not job.may_change or job.run == self._planned_run:
+        if not job.may_change or job.run == self._fitted_run:
             return
-        self._planned_run = job.run
+        self._fitted_run = job.run
         written = job.as_written(job.settings)
-        planned = _with_length(job.settings, _length_of(self.planned(written)))
-        has_other_length = planned != job.settings
+        fitted = _with_length(job.settings, _length_of(self.fitted(written)))
+        has_other_length = fitted != job.settings
         # With the same length, there is only one reason to submit: the daemon has chosen settings
         # itself, and may choose better when it knows the script. That is useless after a round.
         if not has_other_length and (job.has_rounds or not job.chosen_keys):
             return
-        params: dict[str, Any] = {"job": planned, **job.submit_condition}
+        params: dict[str, Any] = {"job": fitted, **job.submit_condition}
         if job.takes_script_facts:
             params |= {"uncorrected": uncorrected, "has_samples": self._has_samples}
         try:
-            self._planned_run = call(self._target, "job.submit", params)["run"]
+            self._fitted_run = call(self._target, "job.submit", params)["run"]
         except ControlError as error:
             kept = "length" if has_other_length else "algorithm"
             say(f"the run keeps the {kept} of its job: {error}")
             return
         # A daemon that ignores a late plan answers with the id of the unchanged run.
-        is_too_late = job.knows_plans and self._planned_run == job.run
+        is_too_late = job.keeps_written_length and self._fitted_run == job.run
         if has_other_length and not is_too_late:
-            self._announce_length(written, planned)
+            self._announce_length(written, fitted)
 
     def submit(self, job: JobTable, *, replaces: str, uncorrected: str) -> None:
         """Begin a new run of `job` with the script's plan, in place of the run `replaces`. Raises
         ControlError or Refused."""
         current = _script_job(self._target)
         written = current.as_written(job)
-        planned = self.planned(written)
+        fitted = self.fitted(written)
         params = {
-            "job": planned,
+            "job": fitted,
             "uncorrected": uncorrected,
             "has_samples": self._has_samples,
             "copy_of": replaces,
         }
-        self._planned_run = call(self._target, "job.submit", params)["run"]
+        self._fitted_run = call(self._target, "job.submit", params)["run"]
         # An unchanged id means that the daemon has not begun a new run.
-        if self._planned_run != replaces:
-            self._announce_length(written, planned)
-        elif current.settings and not current.knows_plans:
+        if self._fitted_run != replaces:
+            self._announce_length(written, fitted)
+        elif current.settings and not current.keeps_written_length:
             raise Refused(OLD_FOR_SECOND_FRESH)
 
-    def planned(self, written: JobTable) -> JobTable:
+    def fitted(self, written: JobTable) -> JobTable:
         """Apply this script's plan to a job as written. The result has all keys of the length."""
         if self._fit_job is not None:
             return self._fit_job(written)
@@ -206,11 +206,11 @@ class Planner:
             length = {"rounds": self.steps // local_steps, "local_steps": local_steps}
         return _with_length(written, length)
 
-    def _announce_length(self, written: JobTable, planned: JobTable) -> None:
+    def _announce_length(self, written: JobTable, fitted: JobTable) -> None:
         """Say what length the script's steps have given a run, and what that leaves out."""
         if not self.steps or _owner_has_set(written, "rounds"):
             return
-        training = planned["training"]
+        training = fitted["training"]
         local_steps = training["local_steps"]
         text = f"this run has {_length_in_words(training)}"
         if training.get("round_s"):
@@ -301,7 +301,7 @@ def _ignored_samples_warning(job: _ScriptJob) -> str:
     return IGNORES_SAMPLES + HOW_TO_WEIGH.format(name)
 
 
-def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
+def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
     """Fit the job to a Flower client, as far as this peer may change it.
 
     Each round gets one step, which is one call of the client's `fit`. `rounds` is the number of
@@ -315,13 +315,13 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
     script_params = dict(current.submit_condition)
     if current.takes_script_facts:
         script_params["uncorrected"] = IS_FLOWER
-    planned = _with_one_step_a_round(current.as_written(job), rounds)
-    training = planned["training"]
+    fitted = _with_one_step_a_round(current.as_written(job), rounds)
+    training = fitted["training"]
     # First try to submit the length and the weighting together. If the daemon refuses that, submit
     # the length alone.
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
-        params = {"job": {**planned, "algorithm": algorithm}, **script_params}
+        params = {"job": {**fitted, "algorithm": algorithm}, **script_params}
         try:
             run = call(target, "job.submit", params)["run"]
         except ControlError as error:  # such as a private job
@@ -333,9 +333,9 @@ def plan_fits(target: Target, rounds: int, *, weighted: bool) -> None:
                     " of examples, which are their weights; weighted=False prevents that"
                 )
             return
-    if planned != job:
+    if fitted != job:
         try:
-            call(target, "job.submit", {"job": planned, **script_params})
+            call(target, "job.submit", {"job": fitted, **script_params})
         except ControlError as error:
             say(f"the run keeps the length of its job: {error}")
 
@@ -355,19 +355,19 @@ def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
 
 
 def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
-    """Return a `job` as it was written, with the plan that `plan_fits` would give it."""
-    planned = _with_one_step_a_round(job, rounds)
+    """Return a `job` as it was written, with the plan that `fit_to_flower` would give it."""
+    fitted = _with_one_step_a_round(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
     # Differential privacy and robust averaging (`liars` above 0) allow no weighting by records.
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
-        planned["algorithm"] = algorithm | {"weighting": "samples"}
+        fitted["algorithm"] = algorithm | {"weighting": "samples"}
     # The job's table [plan] is another kind of plan: compression and overlap on slow connections.
     # An empty table leaves that to gossipd, whose compression needs many short rounds.
     if job.get("plan") == {}:
-        planned["plan"] = {"auto": False}
-    return planned
+        fitted["plan"] = {"auto": False}
+    return fitted
 
 
 def check_weighting(target: Target) -> None:

@@ -288,13 +288,13 @@ class Turns:
         if self._is_planned_turn and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
             self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
-    def warn_if_plan_is_longer(self, planned_steps: int) -> None:
-        """Warn at the beginning if the job ends before the `planned_steps` that the script itself
+    def warn_if_run_is_shorter(self, wanted_steps: int) -> None:
+        """Warn at the beginning if the job ends before the `wanted_steps` that the script itself
         wants to take. This is not the plan for slow connections.
         """
-        if planned_steps and not self._peer.finished:
+        if wanted_steps and not self._peer.finished:
             self._end_warnings.on_attached(
-                planned_steps,
+                wanted_steps,
                 steps_left=self._peer.steps - self.steps_done,
                 is_by_clock=self.steps.is_by_clock,
             )

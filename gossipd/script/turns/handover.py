@@ -21,7 +21,7 @@ A turn calls `take_correction` at its start, `after_step` after each step, and `
 turn. `apply` loads the mixed model in one of two ways:
 - without a lag, the script has waited, and the mixed model replaces its weights;
 - with a lag, the script has trained on. It adds `model` − `sent` to its weights, which keeps these
-  steps. The segment `sent` is used only from the first call of `expect_lag` on.
+  steps. The segment `sent` is used only from the first call of `expect_overlap` on.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -92,7 +92,7 @@ class Handover:
         # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
         # Whether any turn has had a lag. Until then, the segment `sent` takes no memory.
-        self._has_lag = False
+        self._has_overlap = False
         self._check_replaced()
 
     @property
@@ -109,7 +109,7 @@ class Handover:
 
     def on_attached(self, attachment: Attachment) -> None:
         """Prepare the checks that the learner's welcome message asks for."""
-        self._has_lag = False
+        self._has_overlap = False
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         # A layer that the script unfreezes later is trained before it is first exchanged. Secure
@@ -200,20 +200,20 @@ class Handover:
             )
         self._has_ever_moved = self._has_ever_moved or has_moved
 
-    def expect_lag(self, attachment: Attachment) -> None:
+    def expect_overlap(self, attachment: Attachment) -> None:
         """Note that from this turn on, the script may take steps between `snapshot` and `apply`.
         The segment `sent` then keeps the weights as they were sent.
         """
         segments = attachment.segments
-        if not self._has_lag and segments is not None and segments.sent is not None:
+        if not self._has_overlap and segments is not None and segments.sent is not None:
             segments.sent[:] = segments.model
-        self._has_lag = True
+        self._has_overlap = True
 
     def _sent(self, attachment: Attachment) -> memoryview | None:
         """Return the segment with the weights as they were sent. Returns None if no turn has had a
         lag, or if this process has no shared memory.
         """
-        return attachment.segments.sent if attachment.segments and self._has_lag else None
+        return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
         """At the start of a turn, load its correction, if the learner corrects gradients. `is_zero`
@@ -237,7 +237,7 @@ class Handover:
         else:
             # During a lag, the learner uses the shared memory while the script takes steps. So the
             # sums of the turn's gradients can be kept there only without a lag.
-            in_place = None if self._has_lag else segments
+            in_place = None if self._has_overlap else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
     @property

@@ -50,7 +50,7 @@ class LocalSteps:
         self.steps.per_round = turn.steps
         self.steps.per_turn = turn.total_steps
         if turn.delay:  # the steps of the lag that follows this turn
-            self._handover.expect_lag(attachment)
+            self._handover.expect_overlap(attachment)
         if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
         # `mu` is above 0 if the job's algorithm replaces the optimizer's momentum in each round.

@@ -7,7 +7,7 @@ memory.
 Theory of operation. The learner gives the script a turn. After the turn's steps, the script
 *offers* the result with the message `done`. The learner then asks for a *snapshot* of the weights,
 or for an *undo* of a harmful turn. It mixes the snapshot with the neighbours' weights. The script
-*applies* the mixed model `lag` steps after the snapshot, and waits there if the model has not
+*applies* the mixed model `overlap` steps after the snapshot, and waits there if the model has not
 arrived. With a lag of zero, the script waits for each exchange. The lag is longer if the job sets
 `training.delay`, or if gossipd overlaps training with the exchange on a slow connection.
 
@@ -69,7 +69,7 @@ class State:
     """
     # The number of rounds whose steps are complete.
     rounds_done: int = 0
-    lag: int = 0
+    overlap: int = 0
     """The steps between a snapshot and the use of its result."""
     model_version: int = -1
     """The version of the shared model that was applied last; −1 if none was."""
@@ -87,7 +87,7 @@ class State:
         match self.phase:
             case Phase.OFFERING | Phase.ENDING:
                 return True
-            case Phase.EXCHANGING if steps >= self.lag:
+            case Phase.EXCHANGING if steps >= self.overlap:
                 return True
             case Phase.TRAINING | Phase.EXCHANGING:
                 # A held message blocks all later messages, including the Resume. So with a held
@@ -167,7 +167,7 @@ def handle(state: State, event: Event, steps: int) -> Transition:
         case Script.WAITS:
             # A script that has ended must block too, which it does in EXCHANGING without a lag.
             phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
-            return replace(state, phase=phase, lag=0), []
+            return replace(state, phase=phase, overlap=0), []
         case Script.GREW:
             # The shared vector gets another layout, which needs a new connection.
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]
@@ -179,8 +179,8 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             phase = Phase.ENDING if event.ends else Phase.OFFERING
             if not event.has_steps:  # the learner has nothing to judge, so do not wait for that
                 phase = _AFTER_VERDICT[phase]
-            lag = max(0, state.lag - event.borrowed)
-            return replace(state, phase=phase, rounds_done=state.round, lag=lag), []
+            overlap = max(0, state.overlap - event.borrowed)
+            return replace(state, phase=phase, rounds_done=state.round, overlap=overlap), []
         case Received():
             return _on_message(state, event, steps)
         case _:
@@ -197,8 +197,8 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
     # A mixed model must wait until the lag is over. A model that replaces all weights (`changed` is
     # None) is loaded at once.
     is_mixed = model.changed is not None
-    is_in_lag = steps < state.lag and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
-    if is_mixed and is_in_lag:
+    is_in_overlap = steps < state.overlap and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
+    if is_mixed and is_in_overlap:
         return replace(state, held=message), []
     applied = replace(state, model_version=model.version, held=None)
     answered, effects = _answer(applied, message.request)
@@ -212,7 +212,7 @@ def _answer(state: State, request: Request | None) -> Transition:
     match request:
         case Turn():
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
-            state = replace(state, phase=Phase.TRAINING, lag=request.delay, is_turn_new=True)
+            state = replace(state, phase=Phase.TRAINING, overlap=request.delay, is_turn_new=True)
             return state, [request]
         case Snapshot() | Undo():
             return replace(state, phase=_AFTER_VERDICT.get(state.phase, state.phase)), [request]

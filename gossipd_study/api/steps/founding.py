@@ -52,8 +52,8 @@ from gossipd_study.choices import (
     CHOSEN_KINDS,
     MAX_EPSILON,
     MIN_EPSILON,
+    AnalysisPlan,
     Choices,
-    Plan,
     sites_needed,
 )
 from gossipd_study.page.steps.state import Form, View
@@ -136,7 +136,7 @@ def _question(node: Node, form: Form) -> DraftJob:
         classes=[*filter(None, map(one_line, form.classes))],
         choices=asdict(Choices(form.kinds, *times)),
         closed=True,
-        plan=asdict(Plan(values=_listed_values(form))),
+        plan=asdict(AnalysisPlan(values=_listed_values(form))),
     )
 
 
@@ -324,11 +324,11 @@ async def _planned(node: Node) -> tuple[Job, View]:
     return job, view
 
 
-def _plan(form: Form, draft: View) -> Plan:
+def _plan(form: Form, draft: View) -> AnalysisPlan:
     """Return the form's answers that apply to its outcome. Raises RpcError."""
     if form.compare and not form.reference:
         raise wrong("reference", "Choose the group to which the others are compared.")
-    plan = Plan(adjust=form.adjust, values=_listed_values(form))
+    plan = AnalysisPlan(adjust=form.adjust, values=_listed_values(form))
     if form.compare:
         references = {form.compare: form.reference}
         plan = replace(plan, compare=form.compare, references=references, arms=form.arms)

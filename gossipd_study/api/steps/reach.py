@@ -22,7 +22,7 @@ from daemon.identity.relays import relay_addresses
 from daemon.node import Node
 from gossipd.api.reach import Reachability
 from gossipd.messages import Message
-from gossipd_study.api.steps.sites import listening_at, planned_port, write_invitations
+from gossipd_study.api.steps.sites import intended_port, listening_at, write_invitations
 from gossipd_study.api.steps.status import unused_invitations
 from gossipd_study.api.steps.working import working, wrong
 from gossipd_study.application import first_steps
@@ -80,7 +80,7 @@ async def reachability(node: Node, /) -> Reachability:
         "unchecked": check.unchecked,
         "warnings": check.warnings,
         "has_relay": bool(relay_addresses(node.overlay.table)),
-        "for_it": FOR_IT.format(host=socket.gethostname(), port=planned_port(node)),
+        "for_it": FOR_IT.format(host=socket.gethostname(), port=intended_port(node)),
     }
 
 
@@ -175,7 +175,7 @@ async def _check_address(node: Node) -> Check:
     """Dial the address that this node announces first, and see whose key answers."""
     address = node.overlay.members.me.own_addresses[0]
     check = Check("address", unchecked=[FIREWALLS], warnings=_limits_of([address]))
-    check.checked.append(f"gossipd waits for the other sites on port {planned_port(node)}.")
+    check.checked.append(f"gossipd waits for the other sites on port {intended_port(node)}.")
     tcp = Tcp(loopback_only=bool(node.config.lie.attack))
     try:
         with trio.fail_after(LIMIT_S):
@@ -190,7 +190,7 @@ async def _check_address(node: Node) -> Check:
     else:
         check.warnings.append(
             "Another program or study answers at that address. Ask your IT department for one that"
-            f" leads to port {planned_port(node)} of this computer."
+            f" leads to port {intended_port(node)} of this computer."
         )
     return check
 

@@ -130,7 +130,7 @@ def _uninvited(job: LocalJob) -> list[str]:
     ]
 
 
-def planned_port(node: Node) -> int:
+def intended_port(node: Node) -> int:
     """Return the port at which this node listens, or will try to.
 
     A further study keeps off the usual port, which a stopped study may need again."""
@@ -159,7 +159,7 @@ async def listening_at(node: Node, typed: str) -> Node:
     if not port or (is_remote and is_loopback(host)):
         if settings.listen:
             raise wrong("address", FIXED.format(host))
-        await node.store.in_thread(node.store.put, {"port": str(planned_port(node))})
+        await node.store.in_thread(node.store.put, {"port": str(intended_port(node))})
         await node.listen_for_others("*" if is_remote else "127.0.0.1")
         node = await node.successor()
         named = typed and _address(typed, split_address(node.overlay.address)[1])

@@ -56,7 +56,7 @@ from learner.metadata.totals import has_totals
 from overlay.addresses import split_address
 
 MAX_COLUMNS = 200  # in a status, which is asked for often
-OWN_TURN = {
+OWN_STEP_HEADLINES = {
     "start": "Join a study, or begin one.",
     "data": "The study needs your data.",
     "match": "Check how your data will be read.",
@@ -209,8 +209,8 @@ def _step(node: Node, job: LocalJob) -> str:
 def _headline(node: Node, job: LocalJob, step: str) -> Headline:
     """Return the job's headline, or what the page says in its place at this step."""
     state = job.local.progress.state
-    if step in OWN_TURN:
-        return Headline("quiet", Message(OWN_TURN[step]))
+    if step in OWN_STEP_HEADLINES:
+        return Headline("quiet", Message(OWN_STEP_HEADLINES[step]))
     if step == "withdrawn" or job.local.is_outside:
         return headline(node, job)
     if step == "approve":

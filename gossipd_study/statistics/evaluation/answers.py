@@ -40,8 +40,13 @@ from gossipd_study.answer.study_evaluation import (
     NEW_SITE,
 )
 from gossipd_study.statistics.computation import Computation, Group, all_agree
-from gossipd_study.statistics.evaluation.plan import FOLDS, Plan, no_cross_validation, plan_for
 from gossipd_study.statistics.evaluation.training import Models, trained_alone, trained_together
+from gossipd_study.statistics.evaluation.trainings import (
+    FOLDS,
+    Trainings,
+    no_cross_validation,
+    trainings_for,
+)
 from gossipd_study.statistics.fixed_point import total_of_floats
 from learner import seeds
 from learner.data.dataset import Dataset
@@ -75,16 +80,16 @@ def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Compu
     """Predict by cross-validation if that is wanted and possible, or else with the final
     `model`."""
     weight_count = sum(weight.numel() for weight in model.parameters())
-    plan = yield from plan_for(job, data, weight_count, group)
-    if plan.together is not None:  # the job with which the sites train the folds
-        answers_or_reason = yield from cross_validated(plan.together, data, plan, group)
+    trainings = yield from trainings_for(job, data, weight_count, group)
+    if trainings.together is not None:  # the job with which the sites train the folds
+        answers_or_reason = yield from cross_validated(trainings.together, data, trainings, group)
         if isinstance(answers_or_reason, Answers):
             return answers_or_reason
-        plan = replace(plan, notes=(no_cross_validation(answers_or_reason),))
+        trainings = replace(trainings, notes=(no_cross_validation(answers_or_reason),))
     is_same_model = yield from _is_same_at_all_sites(model, group)
     if not is_same_model:
-        plan = replace(plan, notes=(*plan.notes, OWN_MODELS))
-    return _predict_held_out(job, data, model, plan)
+        trainings = replace(trainings, notes=(*trainings.notes, OWN_MODELS))
+    return _predict_held_out(job, data, model, trainings)
 
 
 def _is_same_at_all_sites(model: nn.Module, group: Group) -> Computation[bool]:
@@ -98,11 +103,11 @@ def _is_same_at_all_sites(model: nn.Module, group: Group) -> Computation[bool]:
 
 
 def cross_validated(
-    job: Job, data: Dataset, plan: Plan, group: Group
+    job: Job, data: Dataset, trainings: Trainings, group: Group
 ) -> Computation[Answers | str]:
     """Train models for each fold and return their answers, or the reason why that has failed.
 
-    `job` is `plan.together`: the study's job with the rounds that the sites can afford."""
+    `job` is `trainings.together`: the study's job with the rounds that the sites can afford."""
     data = _with_held_out_in_training(data)
     x = _in_memory(data.x_train)
     y = data.y_train
@@ -115,7 +120,9 @@ def cross_validated(
     can_train = yield from all_agree(all(len(indices) > 0 for indices in training_sets))
     if not can_train:
         return "all records of a site are one group"
-    joint = yield from trained_together(job, data, training_sets, group, leaves_out=plan.leaves_out)
+    joint = yield from trained_together(
+        job, data, training_sets, group, leaves_out=trainings.leaves_out
+    )
     if joint is None:
         return "a model of it has diverged; lower optimizer.lr"
 
@@ -130,7 +137,7 @@ def cross_validated(
     }
 
     candidates = [
-        _fold_predictors(trained) for trained in _train_candidates(plan, data, training_sets)
+        _fold_predictors(trained) for trained in _train_candidates(trainings, data, training_sets)
     ]
     if candidates:
         # [candidates, n, k]. Each fold takes the candidate that is best on the other folds.
@@ -145,9 +152,11 @@ def cross_validated(
         ]
         models[ALONE] = [candidates[best[fold]][fold] for fold in range(FOLDS)]
         outputs[ALONE] = _pick_by_record(out_of_fold, torch.tensor(best)[folds])
-    if plan.leaves_out:  # the models without each site come after those of the folds
+    if trainings.leaves_out:  # the models without each site come after those of the folds
         outputs[NEW_SITE] = joint.outputs(FOLDS + group.own, x, is_new_site=True)
-    return Answers(CROSS_VALIDATION, outputs, y, groups, folds, instability, plan.notes, models)
+    return Answers(
+        CROSS_VALIDATION, outputs, y, groups, folds, instability, trainings.notes, models
+    )
 
 
 def _fold_predictors(models: Models) -> list[Predict]:
@@ -223,16 +232,16 @@ def _with_held_out_in_training(data: Dataset) -> Dataset:
 # Held-out records.
 
 
-def _predict_held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> Answers:
+def _predict_held_out(job: Job, data: Dataset, model: nn.Module, trainings: Trainings) -> Answers:
     """Predict the held-out records with the final joint model, CONSTANT and ALONE."""
     y = data.y_test
-    notes = plan.notes
+    notes = trainings.notes
     outputs = {
         JOINT: predictions(model, data.x_test, y, objective=Objective.of(job)).outputs,
         CONSTANT: job.data.task.constant(data.y_train, data.classes).expand(len(y), -1),
     }
-    if plan.alone:
-        outputs[ALONE] = _predict_held_out_alone(job, data, plan)
+    if trainings.alone:
+        outputs[ALONE] = _predict_held_out_alone(job, data, trainings)
     else:
         notes += (NOT_ALONE,)
 
@@ -246,7 +255,7 @@ def _predict_held_out(job: Job, data: Dataset, model: nn.Module, plan: Plan) -> 
     return Answers(HELD_OUT, outputs, y[is_used], groups, torch.zeros_like(groups), notes=notes)
 
 
-def _predict_held_out_alone(job: Job, data: Dataset, plan: Plan) -> Tensor:
+def _predict_held_out_alone(job: Job, data: Dataset, trainings: Trainings) -> Tensor:
     """Train on this site's records only, and predict its held-out records: [n, k].
 
     For each penalty, model 0 trains on all training records. Model 1 leaves out a validation fold,
@@ -257,7 +266,7 @@ def _predict_held_out_alone(job: Job, data: Dataset, plan: Plan) -> Tensor:
     # A site with a single group has only fold 0, and must train on that too.
     without_validation = all_indices if is_validation.all() else all_indices[~is_validation]
     candidates = _train_candidates(
-        plan, replace(data, x_train=x), [all_indices, without_validation]
+        trainings, replace(data, x_train=x), [all_indices, without_validation]
     )
     if not candidates:
         return torch.full((len(data.y_test), data.classes), torch.nan)
@@ -269,9 +278,11 @@ def _predict_held_out_alone(job: Job, data: Dataset, plan: Plan) -> Tensor:
 # For both methods.
 
 
-def _train_candidates(plan: Plan, data: Dataset, training_sets: list[Tensor]) -> list[Models]:
+def _train_candidates(
+    trainings: Trainings, data: Dataset, training_sets: list[Tensor]
+) -> list[Models]:
     """Train alone with each of the plan's penalties, and drop those that diverge."""
-    candidates = [trained_alone(job, data, training_sets) for job in plan.alone]
+    candidates = [trained_alone(job, data, training_sets) for job in trainings.alone]
     return [candidate for candidate in candidates if candidate is not None]
 
 

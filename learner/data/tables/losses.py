@@ -61,7 +61,7 @@ class Stop:
     """A loss in a column that would make the model wrong, and so needs the owner's answer."""
 
     column: str
-    for_founder: Message  # with remedies that change the job
+    for_leader: Message  # with remedies that change the job
     for_partner: Message  # with remedies that only change how the owner's table is read
 
 
@@ -337,10 +337,10 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
     # The names of the columns of the time and the status; None without survival analysis.
     time_and_status = time_and_event(columns)
     fill = "fill these cells"
-    founder_remedy = Remedy(fill, page=fill)
-    partner_remedy = founder_remedy
+    leader_remedy = Remedy(fill, page=fill)
+    partner_remedy = leader_remedy
     if time_and_status is None:
-        founder_remedy = Remedy(f"{fill}, or give one --predict", page=fill)
+        leader_remedy = Remedy(f"{fill}, or give one --predict", page=fill)
     elif value not in column.events:
         # The lost rows are censored rows. Their times may be in a separate column.
         finding = suffixed(finding, ". Without censored rows, all risks are too high")
@@ -351,25 +351,25 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
             )
         else:
             name_it = "name the column with their times"
-            founder_remedy = Remedy(
+            leader_remedy = Remedy(
                 f"{name_it}: --censored-at COLUMN", page=name_it, field="censored_at"
             )
     elif not columns[time_and_status[0]].censored_at:
         # The lost rows have an event. So the job's time column may hold only the censoring times.
         time = time_and_status[0]
-        founder_remedy = Remedy(
+        leader_remedy = Remedy(
             f"give their column as --time, and add --censored-at {shell.quote(time)}",
             page=f"give their column as the time; rows without the event have theirs in {time}",
             field="time",
         )
-    for_founder = finding.with_remedies(founder_remedy)
+    for_leader = finding.with_remedies(leader_remedy)
     for_partner = finding.with_remedies(partner_remedy)
     # With more than two classes, the job can also do without this class.
     if len(column.classes) > 2:
-        founder_remedy, partner_remedy = _as_missing("to do without them", name, [value])
-        for_founder = for_founder.with_remedies(founder_remedy)
+        leader_remedy, partner_remedy = _as_missing("to do without them", name, [value])
+        for_leader = for_leader.with_remedies(leader_remedy)
         for_partner = for_partner.with_remedies(partner_remedy)
-    return Stop(name, for_founder, for_partner)
+    return Stop(name, for_leader, for_partner)
 
 
 def emptied_inputs(columns: Mapping[str, Column], values: Mapping[str, Numbers]) -> list[str]:

@@ -1,7 +1,7 @@
 """Implements `gossipd lab run`: runs one experiment file, or a queue of several.
 
-An *experiment file* describes a grid of simulated training runs. A `Plan` is such a file as it was
-read, with the list of its runs. The results go into the *store*, a folder with a database.
+An *experiment file* describes a grid of simulated training runs. A `CheckedFile` is such a file as
+it was read, with the list of its runs. The results go into the *store*, a folder with a database.
 
 Rules kept for a queue:
 - all files are checked before the first runs, as far as that needs no data. If one has a mistake,
@@ -23,7 +23,12 @@ from pathlib import Path
 
 from learner.errors import LearnerError
 from learner.experiments.commands import EXIT_REFUSED, EXIT_USAGE, STORE
-from learner.experiments.commands.unattended import Options, Plan, run_experiment, run_plan
+from learner.experiments.commands.unattended import (
+    CheckedFile,
+    Options,
+    run_checked,
+    run_experiment,
+)
 from learner.experiments.store.results import Results
 from learner.schema import Problem, SchemaError
 
@@ -45,29 +50,29 @@ def run(arguments: argparse.Namespace) -> int:
         summary = run_experiment(arguments.files[0], options)
         print(json.dumps(summary.as_dict()) if arguments.json else summary)
         return 0
-    plans, mistakes = _checked(arguments.files, options.data_dir)
+    checked_files, mistakes = _checked(arguments.files, options.data_dir)
     if mistakes:
         print(*mistakes.values(), sep="\n", file=sys.stderr)
         print(f"nothing has run; correct {_named(list(mistakes))}", file=sys.stderr)
         return EXIT_USAGE
     Results(options.folder)  # open the store now: if that fails, all experiments would fail
-    failed = _run_queue(plans, options, as_json=arguments.json)
+    failed = _run_queue(checked_files, options, as_json=arguments.json)
     if failed:
-        message = f"{len(failed)} of {len(plans)} experiments failed: {_named(failed)}"
+        message = f"{len(failed)} of {len(checked_files)} experiments failed: {_named(failed)}"
         print(message, file=sys.stderr)
     return EXIT_REFUSED if failed else 0
 
 
-def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[Plan], dict[Path, str]]:
+def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[CheckedFile], dict[Path, str]]:
     """Read and check all files. Return the valid experiments, and an error text for each other
     file.
     """
-    plans: dict[str, Plan] = {}
+    checked_files: dict[str, CheckedFile] = {}
     mistakes = {}
     for file in files:
         try:
-            plan = Plan.of(file, data_dir)
-            for spec in plan.todo:
+            checked = CheckedFile.of(file, data_dir)
+            for spec in checked.todo:
                 spec.conditions.check(spec.job.partition.parts)
                 spec.liars.check(spec.job.partition.parts)
         except SchemaError as error:
@@ -75,32 +80,34 @@ def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[Plan], dict[Pat
         except (LearnerError, OSError) as error:
             mistakes[file] = f"{file}: {error}"
         else:
-            name = plan.experiment.name
-            if (first := plans.setdefault(name, plan)) is not plan:
+            name = checked.experiment.name
+            if (first := checked_files.setdefault(name, checked)) is not checked:
                 message = f"{first.file} is also called {name!r}, so reports would mix their runs"
                 hint = 'give each file once, and each its own name = "…"'
                 mistakes[file] = str(Problem(str(file), "name", message, hint))
-    return list(plans.values()), mistakes
+    return list(checked_files.values()), mistakes
 
 
-def _run_queue(plans: Sequence[Plan], options: Options, *, as_json: bool) -> list[Path]:
+def _run_queue(
+    checked_files: Sequence[CheckedFile], options: Options, *, as_json: bool
+) -> list[Path]:
     """Run all experiments and print their results. Returns the files of those that failed."""
     failed = []
-    for number, plan in enumerate(plans, 1):
-        head = {"file": str(plan.file), "experiment": plan.experiment.name}
+    for number, checked in enumerate(checked_files, 1):
+        head = {"file": str(checked.file), "experiment": checked.experiment.name}
         if not as_json:
-            title = f"{plan.file}: {plan.experiment.name} ({number} of {len(plans)})"
+            title = f"{checked.file}: {checked.experiment.name} ({number} of {len(checked_files)})"
             print(title if number == 1 else f"\n{title}", flush=True)
         try:
-            summary = run_plan(plan, replace(options, plot=f"plot-{number}.png"))
+            summary = run_checked(checked, replace(options, plot=f"plot-{number}.png"))
         # This includes errors of the user's own code, and a killed worker.
         except Exception as error:
             reason = str(error)
             if not isinstance(error, LearnerError | SchemaError | OSError | sqlite3.Error):
                 traceback.print_exc()
                 reason = f"{type(error).__name__}: {error}"
-            failed.append(plan.file)
-            print(f"{plan.file}: {reason}", file=sys.stderr)
+            failed.append(checked.file)
+            print(f"{checked.file}: {reason}", file=sys.stderr)
             print(json.dumps(head | {"error": reason}) if as_json else "failed", flush=True)
         else:
             print(json.dumps(head | summary.as_dict()) if as_json else summary, flush=True)

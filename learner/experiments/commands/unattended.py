@@ -60,7 +60,7 @@ class Options:
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class CheckedFile:
     """An experiment as it was read. Later changes of its file have no effect."""
 
     file: Path
@@ -69,7 +69,7 @@ class Plan:
     todo: list[Spec]  # all runs of the experiment
 
     @classmethod
-    def of(cls, file: Path, data_dir: str) -> Plan:
+    def of(cls, file: Path, data_dir: str) -> CheckedFile:
         """Read an experiment file, and list its runs. Raises SchemaError, OSError."""
         experiment = load(file)
         todo = specs(experiment, data_dir=data_dir, source=str(file))
@@ -102,17 +102,17 @@ class Summary:
 
 def run_experiment(file: Path, options: Options) -> Summary:
     """Read and run an experiment file. Raises SchemaError, LearnerError, OSError, sqlite3.Error."""
-    return run_plan(Plan.of(file, options.data_dir), options)
+    return run_checked(CheckedFile.of(file, options.data_dir), options)
 
 
-def run_plan(plan: Plan, options: Options) -> Summary:
+def run_checked(checked: CheckedFile, options: Options) -> Summary:
     """Compute the runs, measures and landscapes that the store lacks. Raises LearnerError, OSError,
     sqlite3.Error."""
-    experiment = plan.experiment
-    todo = plan.todo
+    experiment = checked.experiment
+    todo = checked.todo
     results = Results(options.folder)
     # Store the command and the file's text, so that a report can say how to repeat the experiment.
-    results.describe(experiment.name, _command(plan.file, options), plan.text)
+    results.describe(experiment.name, _command(checked.file, options), checked.text)
     keyed_outcomes = _run_all(experiment, todo, results, options)
     done = [(spec, outcome) for spec, (_, outcome) in zip(todo, keyed_outcomes, strict=True)]
     lines = table(done, best_of=experiment.best_of)

@@ -103,20 +103,20 @@ def made(tmp_path):
 
 
 def test_there_is_one_peer_per_part_and_all_start_together():
-    plan = local_run.plan(job(parts=4), peers=None, source="test")
-    assert plan.names == ("peer0", "peer1", "peer2", "peer3")
-    assert plan.job.training.min_peers == 4
-    assert local_run.plan(job(parts=4), peers=2, source="test").names == ("peer0", "peer1")
+    setup = local_run.setup_for(job(parts=4), peers=None, source="test")
+    assert setup.names == ("peer0", "peer1", "peer2", "peer3")
+    assert setup.job.training.min_peers == 4
+    assert local_run.setup_for(job(parts=4), peers=2, source="test").names == ("peer0", "peer1")
 
 
 def test_peers_are_named_as_in_the_edges():
-    plan = local_run.plan(static(*EDGES), peers=None, source="test")
-    assert plan.names == ("ann", "bob", "cem")
+    setup = local_run.setup_for(static(*EDGES), peers=None, source="test")
+    assert setup.names == ("ann", "bob", "cem")
 
 
 def test_default_names_in_edges_are_sorted_by_number():
-    plan = local_run.plan(static("peer0 peer2", "peer2 peer1"), peers=None, source="test")
-    assert plan.names == ("peer0", "peer1", "peer2")
+    setup = local_run.setup_for(static("peer0 peer2", "peer2 peer1"), peers=None, source="test")
+    assert setup.names == ("peer0", "peer1", "peer2")
 
 
 @pytest.mark.parametrize(
@@ -129,19 +129,19 @@ def test_default_names_in_edges_are_sorted_by_number():
 )
 def test_a_job_that_does_not_fit_the_number_of_peers_is_refused(given, peers, says):
     with pytest.raises(SchemaError, match=says):
-        local_run.plan(given, peers=peers, source="test")
+        local_run.setup_for(given, peers=peers, source="test")
 
 
 def test_without_a_partition_any_number_of_peers_can_run():
-    plan = local_run.plan(job(partition={"kind": "none", "parts": 2}), peers=5, source="test")
-    assert len(plan.names) == 5
+    setup = local_run.setup_for(job(partition={"kind": "none", "parts": 2}), peers=5, source="test")
+    assert len(setup.names) == 5
 
 
 def test_every_peer_has_its_part_and_allows_what_the_job_uses(world, tmp_path):
     given = job(model={"name": "ours.models:build"}, data={"source": "npz:some.npz"})
     with ExitStack() as stack:
-        plan = local_run.plan(given, peers=None, source="test")
-        local_run.start(plan, tmp_path, stack, data_dir="/sets")
+        setup = local_run.setup_for(given, peers=None, source="test")
+        local_run.start(setup, tmp_path, stack, data_dir="/sets")
         assert sorted(d.name for d in world.daemons) == ["peer0", "peer1", "peer2"]
     for daemon in world.daemons:
         number = int(daemon.name[-1])

@@ -108,8 +108,8 @@ def test_a_renewed_certificate_and_a_new_key_are_stored(folder):
     assert Credentials(folder).chain == made.chain
     before, key = made.peer_id, new_key()
     made.prepare(key, made.certify(key.public_key(), "founder"))
-    assert made.turn_over()
-    assert not made.turn_over()
+    assert made.use_next_key()
+    assert not made.use_next_key()
     again = Credentials(folder)
     assert again.peer_id == made.peer_id != before
     assert again.network == made.network

@@ -57,7 +57,7 @@ def test_transitions(before, event, after, effects):
 
 
 @pytest.mark.parametrize(
-    ("lag", "steps", "event", "waits", "effects"),
+    ("overlap", "steps", "event", "waits", "effects"),
     [
         (0, 0, MIXED, True, [Apply(CHANGED), TURN]),
         (2, 1, MIXED, False, []),
@@ -66,22 +66,22 @@ def test_transitions(before, event, after, effects):
         (2, 1, Received(Evaluate(), Model(0, [])), False, [Evaluate()]),
     ],
 )
-def test_a_mixed_model_is_applied_when_the_lag_is_over(lag, steps, event, waits, effects):
-    state = State(Phase.EXCHANGING, lag=lag, model_version=0)
+def test_a_mixed_model_is_applied_when_the_lag_is_over(overlap, steps, event, waits, effects):
+    state = State(Phase.EXCHANGING, overlap=overlap, model_version=0)
     assert state.must_wait(steps) == waits
     state, found = handle(state, event, steps)
     assert found == effects
     assert state.held == (None if effects else event)
 
 
-@pytest.mark.parametrize(("lag", "borrowed", "left"), [(29, 0, 29), (29, 8, 21), (3, 8, 0)])
-def test_borrowed_steps_shorten_the_lag(lag, borrowed, left):
-    state, _ = handle(State(Phase.TRAINING, lag=lag), TurnDone(True, borrowed=borrowed), 0)
-    assert state.lag == left
+@pytest.mark.parametrize(("overlap", "borrowed", "left"), [(29, 0, 29), (29, 8, 21), (3, 8, 0)])
+def test_borrowed_steps_shorten_the_lag(overlap, borrowed, left):
+    state, _ = handle(State(Phase.TRAINING, overlap=overlap), TurnDone(True, borrowed=borrowed), 0)
+    assert state.overlap == left
 
 
 def test_a_script_that_stops_within_its_lag_gets_the_held_model():
-    state, _ = handle(State(Phase.EXCHANGING, lag=2), MIXED, 1)
+    state, _ = handle(State(Phase.EXCHANGING, overlap=2), MIXED, 1)
     state, _ = handle(state, Script.WAITS, 1)
     assert state.must_wait(1)
     state, effects = handle(state, state.held, 1)

@@ -3,7 +3,7 @@
 import pytest
 import torch
 
-from learner.exchange.merging import TURNS, WAVE_VALUES, sketch
+from learner.exchange.merging import FREQUENCIES, WAVE_VALUES, sketch
 
 
 @pytest.mark.parametrize("size", [1, WAVE_VALUES, 3 * WAVE_VALUES + 5])
@@ -11,5 +11,5 @@ def test_a_sketch_is_the_sum_of_the_values_times_a_wave(size):
     model = torch.randn(size, generator=torch.Generator().manual_seed(1))
     places = torch.arange(size, dtype=torch.float64)
     unit = model.double() / model.double().norm()
-    expected = [float(torch.cos(turn * places) @ unit) for turn in TURNS]
+    expected = [float(torch.cos(turn * places) @ unit) for turn in FREQUENCIES]
     assert sketch(model) == pytest.approx(expected, abs=1e-9)

@@ -4,7 +4,7 @@ import pytest
 
 from learner.algorithms import ALGORITHMS
 from learner.job import fields
-from learner.model.part import BUFFERS
+from learner.model.sent_values import BUFFERS
 from tests.learner.quadratics import Quadratics, begin
 
 

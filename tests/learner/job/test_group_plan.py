@@ -64,7 +64,7 @@ def test_a_member_that_is_behind_exchanges_nothing_and_one_that_is_late_is_left_
 
 
 def test_one_member_with_another_base_enters_and_a_tie_sends_whole_messages():
-    states = notes(base="other")
+    states = notes(reference_digest="other")
     for me in states:
         decision = decided(states, me=me)
         assert (decision.form, decision.agreement.entrants) == (ChangesOfJoint("base"), {C})
@@ -80,7 +80,7 @@ def test_one_member_with_another_base_enters_and_a_tie_sends_whole_messages():
     ],
 )
 def test_a_member_enters_only_if_all_holders_expect_it(member, change):
-    states = notes(base="other")
+    states = notes(reference_digest="other")
     states[member] = replace(states[member], **change)
     decisions = [decided(states, me=me) for me in states]
     assert [decision.partners for decision in decisions] == [(B,), (A,), ()]
@@ -88,7 +88,7 @@ def test_a_member_enters_only_if_all_holders_expect_it(member, change):
 
 
 def test_members_that_do_not_all_mix_with_each_other_gossip_in_every_round():
-    apart = notes(rate=SLOW / 5, base="other", group=2)
+    apart = notes(rate=SLOW / 5, reference_digest="other", group=2)
     decision = Decision()
     for form in [ChangesOfJoint("base")] * 3 + [Whole()]:
         decision = decided(apart, last=decision)
@@ -126,9 +126,9 @@ def test_steps_that_take_no_time_are_none():
     ("of_c", "form"),
     [
         ({}, ChangesOfCopy("base")),
-        ({"base": "", "copies": {A: "base"}}, ChangesOfCopy("base")),
-        ({"base": "", "copies": {A: "older"}}, Whole()),
-        ({"base": ""}, Whole()),
+        ({"reference_digest": "", "copies": {A: "base"}}, ChangesOfCopy("base")),
+        ({"reference_digest": "", "copies": {A: "older"}}, Whole()),
+        ({"reference_digest": ""}, Whole()),
     ],
 )
 def test_neighbours_get_changes_only_if_all_have_the_copy(of_c, form):

@@ -53,7 +53,7 @@ def test_the_mean_of_all_models_stays_whatever_a_message_loses(make_job, data_of
     dataset, parts = data_of(job)
     weights = Weights(job, len(parts))
     peers = Lockstep(job, dataset, parts, weights=weights, conditions=Conditions())
-    (group,) = peers.groups
+    (group,) = peers.peer_batches
     group.trainer.put(torch.randn(group.x.shape, generator=torch.Generator().manual_seed(1)))
     mean, spread = peers.x.mean(0), float(peers.x.std(0).sum())
     for _ in range(30):

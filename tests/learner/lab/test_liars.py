@@ -106,7 +106,9 @@ def test_only_honest_peers_are_measured(make_job):
     assert seen.peers == [0, 2, 3, 5]
     assert [len(part) for part in (seen.accuracy, seen.test_loss, seen.loss)] == [4, 4, 4]
     peers = build(job, liars=Liars("SignFlipping", peers=(4, 1)))
-    peers.groups[0].trainer.put(torch.arange(6.0)[:, None].expand(6, peers.x.shape[1]).clone())
+    peers.peer_batches[0].trainer.put(
+        torch.arange(6.0)[:, None].expand(6, peers.x.shape[1]).clone()
+    )
     x = torch.tensor([0.0, 2, 3, 5])
     expected = math.sqrt(float((x - x.mean()).square().mean())) / float(x.mean())
     assert measure(peers).distance == pytest.approx(expected, rel=1e-5)

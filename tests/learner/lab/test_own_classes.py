@@ -6,7 +6,7 @@ from types import ModuleType
 import pytest
 import torch
 
-from cli.local.run import plan, script_job
+from cli.local.run import script_job, setup_for
 from learner.aggregation.rules import rule_of
 from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError
@@ -115,4 +115,4 @@ def test_a_class_of_byzfl_is_a_rule():
 
 def test_flipped_labels_are_refused_for_a_script():
     with pytest.raises(SchemaError, match="cannot reach a script's labels"):
-        plan(script_job(3), peers=3, source="train.py", attack="LabelFlipping", liars=1)
+        setup_for(script_job(3), peers=3, source="train.py", attack="LabelFlipping", liars=1)

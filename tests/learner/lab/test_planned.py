@@ -35,7 +35,9 @@ def with_batch_norm(*_, **__):
 
 
 def mean_remainder(peers):
-    return sum(group.memory.get(REMAINDER, 0) for group in peers.groups) / len(peers.groups)
+    return sum(group.memory.get(REMAINDER, 0) for group in peers.peer_batches) / len(
+        peers.peer_batches
+    )
 
 
 @pytest.fixture
@@ -76,7 +78,7 @@ def test_the_lookahead_is_in_the_joint_model_and_not_in_the_remainders(planned):
     for _ in range(12):
         before = peers.x[0].clone()
         peers.step()
-    memory = peers.groups[0].memory
+    memory = peers.peer_batches[0].memory
     lookahead = (memory["beta"] * memory["momentum"]).float().norm()
     assert lookahead > 0.1 * (peers.x[0] - before).norm()
     assert mean_remainder(peers).norm() < 0.3 * lookahead
@@ -87,7 +89,7 @@ def test_the_corrections_add_up_to_zero(planned, topology):
     peers = build(planned(topology, algorithm={"name": "scaffold"}))
     for _ in range(5):
         peers.step()
-    corrections = torch.cat([group.memory["correction"].float() for group in peers.groups])
+    corrections = torch.cat([group.memory["correction"].float() for group in peers.peer_batches])
     assert corrections.sum(0).norm() < 0.02 * corrections.norm()  # they are bfloat16
 
 
@@ -108,7 +110,7 @@ def test_all_have_the_same_joint_model_and_end_with_it(planned, algorithm, chang
     peers = build(planned(algorithm=algorithm, rounds=4, **changes))
     for _ in range(3):
         peers.step()
-        first, *others = (group.memory[START] for group in peers.groups)
+        first, *others = (group.memory[START] for group in peers.peer_batches)
         assert all(first.equal(other) for other in others)
         assert (peers.shared == peers.shared[0]).all()
     peers.step()
@@ -138,9 +140,9 @@ def test_32_peers_gossip_compressed_and_learn(planned):
 
 def messages_of(peers, edit=lambda x: None):
     """Return the peers' joint models and their messages after one round's steps."""
-    models = [JointModel(group) for group in peers.groups]
+    models = [JointModel(group) for group in peers.peer_batches]
     messages = []
-    for model, group in zip(models, peers.groups, strict=True):
+    for model, group in zip(models, peers.peer_batches, strict=True):
         model.before_steps(is_planned=True)
         group.trainer.begin(1)
         message = first_row(model.round.snapshot(1))[:].clone()
@@ -177,7 +179,7 @@ def test_a_tensor_that_all_hold_still_follows_neither_momentum_nor_remainder(pla
     peers = build(planned(algorithm={"name": "scaffold"}, rounds=20))
     for _ in range(6):
         peers.step()
-    assert peers.groups[0].memory["beta"] > 0
+    assert peers.peer_batches[0].memory["beta"] > 0
     before = peers.x[0].clone()
 
     def holding_the_first_tensor(trainer, run):
@@ -187,7 +189,7 @@ def test_a_tensor_that_all_hold_still_follows_neither_momentum_nor_remainder(pla
 
         return held_run
 
-    for group in peers.groups:
+    for group in peers.peer_batches:
         group.trainer.run = holding_the_first_tensor(group.trainer, group.trainer.run)
     for _ in range(2):
         peers.step()
@@ -244,7 +246,7 @@ def after_steps(algorithm):
 
 
 def test_each_message_of_a_joint_round_gets_its_senders_weight(planned):
-    algorithms = build(planned(partition={"parts": 2})).groups
+    algorithms = build(planned(partition={"parts": 2})).peer_batches
     exchanges = [after_steps(algorithm) for algorithm in algorithms]
     payloads = [bytearray(each.encode(Encode(1, WholeForJoint()))[1]) for each in exchanges]
     expected = 0.2 * algorithms[0].x + 0.8 * algorithms[1].x
@@ -257,7 +259,7 @@ def test_each_message_of_a_joint_round_gets_its_senders_weight(planned):
 
 @pytest.mark.parametrize("is_last", [False, True])
 def test_the_last_round_or_the_merge_frees_the_copies(planned, is_last):
-    exchange = after_steps(build(planned("ring")).groups[0])
+    exchange = after_steps(build(planned("ring")).peer_batches[0])
     form, echo = exchange.encode(Encode(1, ChangesOfCopy(exchange.joint.digest), 2.0, is_last, "a"))
     mix, _ = Mix.of_row(1, MixingRow(0.5, {"b": 0.5}, form, {"b": form}), {"b": echo}, me="a")
     with pytest.raises(LearnerError, match="bytes arrived where"):
@@ -289,7 +291,7 @@ def test_the_kernels_and_torch_make_the_same_update_apart_from_compression(plann
         peers = build(planned(bits=bits, algorithm={"name": "scaffold"}))
         for _ in range(4):
             peers.step()
-        memories.append(peers.groups[0].memory)
+        memories.append(peers.peer_batches[0].memory)
     whole, compressed = memories
     for name in "correction", "capped", "momentum", "beta":
         assert (compressed[name][0] - whole[name][0]).norm() < 0.3 * whole[name][0].norm(), name
@@ -299,17 +301,17 @@ def test_the_kernels_and_torch_make_the_same_update_apart_from_compression(plann
 def test_memory_of_another_size_reaches_no_kernel(planned, name):
     peers = build(planned(algorithm={"name": "scaffold"}))
     peers.step()
-    memory = peers.groups[0].memory
+    memory = peers.peer_batches[0].memory
     memory[name] = memory[name][:, :-1]
     memory["beta"] += 0.5
-    model = JointModel(peers.groups[0])
+    model = JointModel(peers.peer_batches[0])
     with pytest.raises(LearnerError):
-        model.round.base(), model.round.tracker(), model.remainder()
+        model.round.reference(), model.round.tracker(), model.remainder()
 
 
 @pytest.mark.parametrize("scalars", [(1e6, 0.0), (1.0, 1000.0)])
 def test_a_message_with_impossible_scalars_is_invalid(planned, scalars):
-    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).groups[0])
+    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).peer_batches[0])
     form, payload = exchange.encode(Encode(1, ChangesOfJoint(exchange.joint.digest), 3.0))
     changes = msgspec.msgpack.decode(payload, type=Changes)
     wrong = msgspec.structs.replace(changes, exact=torch.tensor(scalars).numpy().tobytes())
@@ -319,7 +321,7 @@ def test_a_message_with_impossible_scalars_is_invalid(planned, scalars):
 
 @pytest.mark.parametrize(("has_tracker", "rejected"), [(1.0, ()), (1e6, ("b",))])
 def test_plain_gossip_leaves_out_a_message_with_impossible_scalars(planned, has_tracker, rejected):
-    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).groups[0])
+    exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).peer_batches[0])
     message = bytearray(exchange.encode(Encode(1))[1])
     one = torch.ones(1).numpy().tobytes()
     assert message.count(one) == 1

@@ -27,7 +27,7 @@ def lockstep(data_of):
         )
         if x is not None:
             start = 0
-            for group in peers.groups:
+            for group in peers.peer_batches:
                 group.trainer.put(x[start : start + len(group.trainer)])
                 start += len(group.trainer)
         return peers
@@ -93,20 +93,20 @@ def test_stacked_peers_equal_separate_peers(make_job, lockstep, monkeypatch, nam
 
     monkeypatch.setattr(rounds, "many_peers", apart)
     singly = play(lockstep(job, x=x), 5)
-    assert (len(together.groups), len(singly.groups)) == (1, 6)
+    assert (len(together.peer_batches), len(singly.peer_batches)) == (1, 6)
     torch.testing.assert_close(singly.x, together.x, rtol=1e-5, atol=1e-5)
     if name != "consensus":  # it learns nothing
         assert singly.losses == pytest.approx(together.losses, rel=1e-4)
-    assert together.vectors_sent == len(together.groups[0].exchanged)
+    assert together.vectors_sent == len(together.peer_batches[0].exchanged)
 
 
 @pytest.mark.parametrize("name", ["dpsgd", "qg-dsgdm", "gt", "gtadam", "sgp", "gossip-learning"])
 def test_an_absent_peer_does_not_change(make_job, lockstep, name):
     job = make_job(algorithm=name)
     peers = play(lockstep(job, Conditions(leaves=((3, 4),), joins=((8, 4),))), 2)
-    before = peers.groups[4].state()
+    before = peers.peer_batches[4].state()
     play(peers, 5)
-    after = peers.groups[4].state()
+    after = peers.peer_batches[4].state()
     assert before.keys() == after.keys()
     assert all(torch.equal(before[key], after[key]) for key in before)
     assert peers.present == [0, 1, 2, 3, 5]
@@ -132,9 +132,9 @@ def test_a_joining_peer_averages_its_neighbours_by_samples_and_rounds(make_job, 
         gossip={"topology": "complete"},
     )
     peers = lockstep(job, Conditions(absent=(3,), leaves=((2, 2),), joins=((4, 3),)))
-    for number, group in enumerate(peers.groups):
+    for number, group in enumerate(peers.peer_batches):
         group.trainer.put(torch.full_like(group.x, float(10**number)))
-    samples = [group.trainer.samples[0] for group in peers.groups]
+    samples = [group.trainer.samples[0] for group in peers.peer_batches]
     play(peers, 3)
     before = peers.x.clone()  # peer 2 left after one round
     peers.step()
@@ -153,9 +153,9 @@ def test_a_joining_peer_weights_neighbours_by_samples(make_job, lockstep):
         gossip={"topology": "static", "edges": ["0 2", "1 2"]},
     )  # fmt: skip
     peers = lockstep(job, Conditions(absent=(2,), joins=((2, 2),)))
-    for number, group in enumerate(peers.groups):
+    for number, group in enumerate(peers.peer_batches):
         group.trainer.put(torch.full_like(group.x, float(number)))
-    samples = [group.trainer.samples[0] for group in peers.groups]
+    samples = [group.trainer.samples[0] for group in peers.peer_batches]
     peers.step()
     peers.step()
     joined = samples[1] / (samples[0] + samples[1])
@@ -173,7 +173,7 @@ def test_a_peer_that_missed_one_round_keeps_its_model(make_values, lockstep):
     for back, expected in ((3, 7.0), (4, 6.0)):
         peers = lockstep(job, Conditions(leaves=((2, 2),), joins=((back, 2),)))
         peers.step()
-        for group, value in zip(peers.groups, (5.0, 7.0, 9.0), strict=True):
+        for group, value in zip(peers.peer_batches, (5.0, 7.0, 9.0), strict=True):
             group.trainer.put(torch.full_like(group.x, value))
         play(peers, back - 1)
         assert peers.x.flatten().tolist() == pytest.approx([expected] * 3)
@@ -195,7 +195,7 @@ def test_with_b_liars_a_joining_peer_with_2b_neighbours_keeps_its_model(
 ):
     job = make_values([0.0] * 4, topology="complete", robust={"liars": liars, "rule": "nna"})
     peers = play(lockstep(job, Conditions(absent=absent, joins=((2, 3),))), 1)
-    for group, value in zip(peers.groups, (1.0, 2.0, 9.0, 1000.0), strict=True):
+    for group, value in zip(peers.peer_batches, (1.0, 2.0, 9.0, 1000.0), strict=True):
         group.trainer.put(torch.full_like(group.x, value))
     peers.step()
     assert float(peers.x[3]) == pytest.approx(expected)
@@ -271,14 +271,14 @@ def test_fragments_keep_the_mean_and_reach_every_value(make_job, lockstep, wire)
     )
     peers = lockstep(job)
     start = different_models(peers)
-    for group in peers.groups:
+    for group in peers.peer_batches:
         group.trainer.put(start)
     changed = torch.zeros(start.shape[1], dtype=torch.bool)
     for _ in range(3):
         before = peers.x.clone()
         peers.step()
         now = (peers.x != before).any(0)
-        assert 0 < int(now.sum()) <= peers.groups[0].fragments.values
+        assert 0 < int(now.sum()) <= peers.peer_batches[0].fragments.values
         changed |= now
         torch.testing.assert_close(peers.x.mean(0), start.mean(0), rtol=1e-5, atol=1e-5)
     assert bool(changed.all())

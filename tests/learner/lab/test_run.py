@@ -85,7 +85,7 @@ def test_centralized_is_one_peer_with_all_data_and_larger_batches(make_job, data
     job = make_job(partition={"parts": 3})
     peers = build(job, kind="centralized", conditions=Conditions(absent=(0,)))
     dataset, _ = data_of(job)
-    (group,) = peers.groups
+    (group,) = peers.peer_batches
     assert group.trainer.samples == (len(dataset.y_train),)
     assert group.trainer._training.batch_size == 24
     assert peers.present == [0]
@@ -95,7 +95,7 @@ def test_a_centralized_run_has_each_sample_once(make_job, data_of):
     job = make_job(partition={"kind": "none", "parts": 3})
     dataset, parts = data_of(job)
     assert [len(part) for part in parts] == [len(dataset.y_train)] * 3
-    (group,) = build(job, kind="centralized").groups
+    (group,) = build(job, kind="centralized").peer_batches
     assert group.trainer.samples == (len(dataset.y_train),)
 
 

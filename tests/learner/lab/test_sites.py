@@ -75,7 +75,7 @@ def test_equal_sizes_give_the_weights_of_the_graph(make_job, topology):
 )
 def test_the_models_approach_their_weighted_mean_which_stays(peers_of, gossip, conditions):
     peers = peers_of(optimizer=STILL, gossip=gossip, conditions=Conditions(**conditions))
-    mean = scattered(peers.groups)
+    mean = scattered(peers.peer_batches)
     spread = float((peers.x - mean).norm())
     models = after(peers, 30)
     torch.testing.assert_close(SHARES @ models, mean, rtol=1e-4, atol=1e-4)
@@ -93,7 +93,7 @@ def test_async_peers_agree_on_the_weighted_mean(peers_of):
 )
 def test_the_merge_gives_all_the_weighted_mean(peers_of, gossip):
     peers = peers_of(gossip=gossip)
-    mean = scattered(peers.groups)
+    mean = scattered(peers.peer_batches)
     peers.merge()
     torch.testing.assert_close(peers.x, mean.expand(6, -1))
 

@@ -17,7 +17,7 @@ def apart(peers):
     """Give every peer another model."""
     x = torch.randn(peers.x.shape, generator=torch.Generator().manual_seed(8))
     start = 0
-    for group in peers.groups:
+    for group in peers.peer_batches:
         group.trainer.put(x[start : start + len(group.trainer)])
         start += len(group.trainer)
     return x
@@ -59,12 +59,12 @@ def test_an_exchange_uses_the_models_as_sent_and_does_not_change_the_momentum(ma
     play(alone, 1)
     play(peers, 2)
     assert torch.equal(peers.x, alone.x)
-    momentum = peers.groups[0].memory["momentum"].clone()
+    momentum = peers.peer_batches[0].memory["momentum"].clone()
     expected = peers.x + (sent.flip(0) - sent) / 2
     peers.round += 1
     peers._complete_exchanges()
     torch.testing.assert_close(peers.x, expected)
-    assert torch.equal(peers.groups[0].memory["momentum"], momentum)
+    assert torch.equal(peers.peer_batches[0].memory["momentum"], momentum)
 
 
 @pytest.mark.parametrize("slow", [(3,), (0, 4, 8, 12), tuple(range(16))])

@@ -119,7 +119,7 @@ def test_an_absent_peer_adds_nothing_and_returns_to_the_joint_model(secure):
     peers.step()
     assert torch.equal(peers.x[0], left_with)
     joint = peers.x[1].clone()
-    peers.groups[0].trainer.run = lambda steps: None
+    peers.peer_batches[0].trainer.run = lambda steps: None
     peers.step()
     assert torch.equal(peers.local[0], joint)
 

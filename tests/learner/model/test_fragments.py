@@ -3,7 +3,7 @@ import torch
 
 from learner.job.fields import MODEL, TRACKER, exact
 from learner.model.fragments import Fragments, put, take
-from learner.model.part import Part
+from learner.model.sent_values import SentValues
 
 
 @pytest.mark.parametrize(
@@ -29,7 +29,7 @@ def test_personal_values_are_never_exchanged():
     vectors = torch.arange(11.0)[None]
     assert take(vectors, fragments.ranges(1)).tolist() == [[2, 3, 7, 8, 10]]
     assert (fragments.values, fragments.exact) == (5, 3)
-    part = Part.of(fragments, 1, [MODEL, TRACKER, exact("mass")])
+    part = SentValues.of(fragments, 1, [MODEL, TRACKER, exact("mass")])
     both = torch.arange(23.0)[None]
     assert part.take(both).tolist() == [[2, 3, 13, 14, 7, 8, 10, 18, 19, 21, 22]]
     assert (part.lead, part.exact) == (2, 7)

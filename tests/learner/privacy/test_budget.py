@@ -7,9 +7,9 @@ import pytest
 from learner.errors import LearnerError
 from learner.job.settings import Job, Privacy
 from learner.privacy import budget
-from learner.privacy.budget import Budget, Steps, epsilon, plan, planned
-from learner.protocol.messages import PlanPrivacy
-from learner.training.private_plan import choose_noise
+from learner.privacy.budget import Budget, Steps, epsilon, job_noise_schedule, noise_schedule
+from learner.protocol.messages import ScheduleNoise
+from learner.training.noise_choice import choose_noise
 
 pytestmark = pytest.mark.gate
 
@@ -17,35 +17,37 @@ LIMIT = Privacy("records", epsilon=2.0)
 
 
 def test_the_noise_is_as_small_as_the_limit_allows(simple_budget):
-    found = plan(LIMIT, rate=0.1, steps=100)
+    found = noise_schedule(LIMIT, rate=0.1, steps=100)
     assert found.steps == 100
     assert found.noise == pytest.approx(5.0, rel=0.01)
     assert epsilon([Steps(found.noise, 0.1, 100)], 1e-5) <= 2.0
 
 
 def test_a_run_keeps_its_noise_and_pays_for_repeated_rounds(simple_budget):
-    whole = plan(LIMIT, rate=0.1, steps=100)
+    whole = noise_schedule(LIMIT, rate=0.1, steps=100)
     noise = whole.noise
-    rest = plan(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 40)])
+    rest = noise_schedule(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 40)])
     assert (rest.noise, rest.steps) == (noise, 60)
     # One round of ten steps was counted, but lost in a crash.
-    rest = plan(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 50)])
+    rest = noise_schedule(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 50)])
     assert (rest.noise, rest.steps) == (noise, 50)
-    rest = plan(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 100)])
+    rest = noise_schedule(LIMIT, rate=0.1, steps=60, every=10, of_run=[Steps(noise, 0.1, 100)])
     assert rest.steps == 0
 
 
 def test_the_owners_limit_counts_other_jobs_too(simple_budget):
     earlier = [Steps(5.0, 0.1, 100)]  # 2.0 of the owner's 3.0
-    found = plan(LIMIT, rate=0.1, steps=100, of_others=earlier, owner=Budget(3.0, 1e-5))
+    found = noise_schedule(LIMIT, rate=0.1, steps=100, of_others=earlier, owner=Budget(3.0, 1e-5))
     assert found.noise == pytest.approx(10.0, rel=0.01)
-    assert not plan(LIMIT, rate=0.1, steps=100, of_others=earlier, owner=Budget(2.0, 1e-5)).steps
+    assert not noise_schedule(
+        LIMIT, rate=0.1, steps=100, of_others=earlier, owner=Budget(2.0, 1e-5)
+    ).steps
 
 
 def test_a_job_is_planned_for_its_training_rounds(simple_budget):
     job = Job(privacy=Privacy("records", epsilon=1.0, settle=60))  # 40 rounds of 10 steps
-    assert planned(job, 320).steps == 400
-    assert planned(job, 320).rate == 0.1
+    assert job_noise_schedule(job, 320).steps == 400
+    assert job_noise_schedule(job, 320).rate == 0.1
 
 
 @pytest.mark.parametrize(("limit", "noise"), [(0.1, 30.75), (1.0, 3.731), (8.0, 0.600)])
@@ -67,7 +69,7 @@ def test_a_site_that_has_spent_nothing_reads_why_it_takes_no_step(
 ):
     small_site = SimpleNamespace(round_steps=10, rate=1.0)
     job = Job(privacy=Privacy("records", epsilon=limit))
-    found = choose_noise(small_site, job, PlanPrivacy(1, taken, owner, 1e-5))
+    found = choose_noise(small_site, job, ScheduleNoise(1, taken, owner, 1e-5))
     assert not found.rounds
     assert said in str(found.reason) if said else not found.reason
 
@@ -103,6 +105,6 @@ def test_very_long_jobs_take_little_memory():
     pytest.importorskip("opacus")
     budget._epsilon.cache_clear()
     before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-    assert not plan(Privacy("records", epsilon=100), rate=0.5, steps=10**9).steps
-    assert plan(Privacy("records", epsilon=50), rate=0.01, steps=10**5).noise < 1
+    assert not noise_schedule(Privacy("records", epsilon=100), rate=0.5, steps=10**9).steps
+    assert noise_schedule(Privacy("records", epsilon=50), rate=0.01, steps=10**5).noise < 1
     assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before < 1_000_000  # KiB

@@ -106,7 +106,7 @@ def test_private_steps_are_summed_and_never_repeat(members):
     privacy = {"mechanism": "records", "epsilon": 8.0}
     group = members(secure_job(privacy=privacy, training=WHOLE | {"rounds": 5}))
     for member in group:
-        member.ask(messages.PlanPrivacy(1, (), 0.0, 1e-5))
+        member.ask(messages.ScheduleNoise(1, (), 0.0, 1e-5))
     run_round(group, 1)
     assert [(member.offer.counts, member.offer.repeats) for member in group] == [(True, "")] * 3
     assert torch.equal(group[0].x, group[2].x)

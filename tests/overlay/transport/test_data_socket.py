@@ -18,7 +18,7 @@ from overlay.transport import data_socket
 from overlay.transport.data_socket import (
     BURST_S,
     MAX_IDLE_FRAMES,
-    MESSAGES_A_TURN,
+    MESSAGES_A_BURST,
     PATIENCE_S,
     START_BYTES,
     DataSocket,
@@ -384,9 +384,9 @@ def test_many_waiting_messages_leave_time_for_other_tasks(run):
     async def main():
         async with joined(socket_streams()) as (client, server):
             await client.send_some(iter([(b"x", memoryview(b""))] * 100), in_thread=False)
-            for _ in range(100 // MESSAGES_A_TURN):
+            for _ in range(100 // MESSAGES_A_BURST):
                 with trio.testing.assert_checkpoints():
-                    for _ in range(MESSAGES_A_TURN):
+                    for _ in range(MESSAGES_A_BURST):
                         assert await server.receive() == b"x"
 
     run(main, jump=False)

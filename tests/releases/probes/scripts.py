@@ -72,7 +72,7 @@ def trained(name, job, ask, folder):
     if hasattr(ready, "facts"):  # peers of two releases mix only if these are equal
         found[f"{name}: facts"] = ready.facts
     if job.privacy.active:
-        plan, _ = ask(messages.PlanPrivacy(1, (), 0.0, 1e-5, 0.0))
+        plan, _ = ask(messages.ScheduleNoise(1, (), 0.0, 1e-5, 0.0))
         found[name]["plan"] = [plan.noise, plan.rate, plan.steps]
     for number in range(1, ROUNDS + 1):
         done, sent = ask(messages.RunLocal(number))

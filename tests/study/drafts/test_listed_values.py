@@ -3,7 +3,7 @@
 import pytest
 
 from cli.gossipd import main
-from gossipd_study.choices import Plan
+from gossipd_study.choices import AnalysisPlan
 from gossipd_study.drafts.drafted_job import draft_job
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
@@ -18,7 +18,7 @@ STAGES = ["low"] * 20 + ["high"] * 19 + ["Middle"]
 def draft(tmp_path):
     def drafted(cells, outcome="ill", **plan):
         source = write_table(tmp_path / "a.csv", {"age": AGES, "ill": ILL, **cells})
-        options = {"sites": ["A", "B"], "statistics": True, "plan": Plan(**plan)}
+        options = {"sites": ["A", "B"], "statistics": True, "plan": AnalysisPlan(**plan)}
         return job_from_toml(draft_job(source, [outcome], "", OwnTable(), 2, **options), source="")
 
     return drafted

@@ -3,7 +3,7 @@
 import pytest
 
 from gossipd.inputs.columns import row_inputs
-from gossipd_study.choices import Choices, Plan
+from gossipd_study.choices import AnalysisPlan, Choices
 from gossipd_study.drafts.drafted_job import draft_job
 from learner.data.tables.matching import fit
 from learner.data.tables.source import opened
@@ -38,7 +38,7 @@ def draft(tmp_path, notes):
 def test_rare_arms_are_listed_or_asked_about(draft):
     with pytest.raises(LearnerError, match="--compare arm"):
         draft({"arm": RARE_ARMS})
-    job = draft({"arm": RARE_ARMS}, plan=Plan(compare="ARM", arms=["C", "a"]))
+    job = draft({"arm": RARE_ARMS}, plan=AnalysisPlan(compare="ARM", arms=["C", "a"]))
     assert job.data.columns["arm"]["values"] == ["A", "B", "C", "placebo"]
     assert job.data.columns["arm"]["shares"].keys() == {"placebo"}
     assert job.statistics.references == {"arm": "placebo"}
@@ -46,7 +46,9 @@ def test_rare_arms_are_listed_or_asked_about(draft):
 
 @pytest.mark.parametrize(("cells", "expected"), [([0, 1], "yes"), ([1, 2, 3], "1")])
 def test_numbered_arms_have_a_reference(draft, cells, expected):
-    job = draft({"rx": cells}, plan=Plan(compare="rx", references={"rx": "1"}, adjust=["none"]))
+    job = draft(
+        {"rx": cells}, plan=AnalysisPlan(compare="rx", references={"rx": "1"}, adjust=["none"])
+    )
     assert job.statistics.references == {"rx": expected}
     assert job.statistics.terms == ("rx",)
 
@@ -54,12 +56,12 @@ def test_numbered_arms_have_a_reference(draft, cells, expected):
 @pytest.mark.parametrize(
     ("plan", "message"),
     [
-        (Plan(compare="age"), "2 to 10 groups"),
-        (Plan(compare="ill"), "belongs to the outcome"),
-        (Plan(compare="ward"), "--arms"),
-        (Plan(compare="rx", references={"rx": "c"}), "lists no value c"),
-        (Plan(adjust=["weight"]), "no column weight"),
-        (Plan(compare="rx", entry="rx"), "two roles"),
+        (AnalysisPlan(compare="age"), "2 to 10 groups"),
+        (AnalysisPlan(compare="ill"), "belongs to the outcome"),
+        (AnalysisPlan(compare="ward"), "--arms"),
+        (AnalysisPlan(compare="rx", references={"rx": "c"}), "lists no value c"),
+        (AnalysisPlan(adjust=["weight"]), "no column weight"),
+        (AnalysisPlan(compare="rx", entry="rx"), "two roles"),
     ],
 )
 def test_a_plan_that_does_not_suit_the_table_is_refused(draft, plan, message):
@@ -86,9 +88,9 @@ def test_a_count_beside_its_exposure_needs_an_answer(draft, heading):
     cells = {"infections": range(7), heading: DAYS}
     with pytest.raises(LearnerError, match="--exposure"):
         draft(cells, "infections", "number")
-    job = draft(cells, "infections", plan=Plan(exposure=heading))
+    job = draft(cells, "infections", plan=AnalysisPlan(exposure=heading))
     assert (job.statistics.exposure, job.statistics.terms, job.trains) == (heading, ("age",), False)
-    job = draft(cells, "infections", "number", plan=Plan(exposure="none"))
+    job = draft(cells, "infections", "number", plan=AnalysisPlan(exposure="none"))
     assert (job.statistics.regression, job.statistics.exposure) == ("poisson", "")
     assert job.statistics.robust_errors
 
@@ -105,9 +107,9 @@ def test_start_and_stop_are_recognised_under_any_name(draft):
         cells["b"] += [wait, wait + 1 + wait * 13 % 500]
     with pytest.raises(LearnerError, match="--entry a"):
         draft(cells, time="b")
-    settings = draft(cells, time="b", plan=Plan(entry="a")).statistics
+    settings = draft(cells, time="b", plan=AnalysisPlan(entry="a")).statistics
     assert (settings.entry, settings.curves, settings.only) == ("a", False, True)
-    assert draft(cells, time="b", plan=Plan(entry="none")).statistics.curves
+    assert draft(cells, time="b", plan=AnalysisPlan(entry="none")).statistics.curves
     assert draft({"age at entry": AGES, "b": DAYS}, time="b").statistics.curves
 
 
@@ -116,7 +118,7 @@ def test_terms_keep_most_rows_unless_the_founder_names_them(draft, notes):
     assert draft(cells).statistics.terms == ("age", "bmi")
     assert "the regression keeps 114 of your 120 rows" in notes
     assert "packs" in notes[-1]
-    draft(cells, plan=Plan(adjust=["packs"]))
+    draft(cells, plan=AnalysisPlan(adjust=["packs"]))
     assert "the regression keeps 60 of your 120 rows" in notes
 
 

@@ -11,8 +11,8 @@ from benchmarks.honesty.study import trained
 from gossipd_study.statistics.computation import Group, run_together
 from gossipd_study.statistics.evaluation import evaluate
 from gossipd_study.statistics.evaluation.answers import answers_of, instability_of
-from gossipd_study.statistics.evaluation.plan import MAX_VALUES, plan_for
 from gossipd_study.statistics.evaluation.training import UNIT, mean_of, trained_together
+from gossipd_study.statistics.evaluation.trainings import MAX_VALUES, trainings_for
 from learner.data.dataset import Dataset
 from learner.job.settings import Job
 from learner.metadata.totals import revealed_by_evaluation
@@ -64,7 +64,7 @@ def run(computation, job, sites):
 
 def planned(job, weights=10, sites=3, records=20):
     names, data = tuple(map(str, range(sites))), site(0, records)
-    each = [plan_for(job, data, weights, Group(names, own, 5)) for own in range(sites)]
+    each = [trainings_for(job, data, weights, Group(names, own, 5)) for own in range(sites)]
     return run_together(each)[0]
 
 

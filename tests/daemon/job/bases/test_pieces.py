@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from daemon.job.bases.partial_file import Checked, PartialFile
-from daemon.job.bases.pieces import MAX_BYTES, MIN_BYTES, TURN_S, Turns, next_length
+from daemon.job.bases.pieces import MAX_BYTES, MIN_BYTES, SERVING_S, PieceQueue, next_length
 
 
 @pytest.mark.parametrize(
@@ -20,11 +20,11 @@ def test_a_piece_takes_about_a_second(mbit_s, length):
 
 
 async def test_neighbours_take_turns_and_a_silent_one_delays_them_once(clock):
-    turns, given = Turns(), []
+    piece_queue, given = PieceQueue(), []
 
     async def fetch(peer, count):
         for _ in range(count):
-            await turns.wait(peer)
+            await piece_queue.wait(peer)
             given.append((peer, round(trio.current_time(), 1)))
             await trio.sleep(0.5)
 
@@ -32,7 +32,7 @@ async def test_neighbours_take_turns_and_a_silent_one_delays_them_once(clock):
         for peer, count in (("a", 3), ("b", 2)):
             nursery.start_soon(fetch, peer, count)
             await trio.sleep(0.01)
-    assert given == [("a", 0), ("b", 0.5), ("a", 1), ("b", 1.5), ("a", 1.5 + TURN_S)]
+    assert given == [("a", 0), ("b", 0.5), ("a", 1), ("b", 1.5), ("a", 1.5 + SERVING_S)]
 
 
 def partial(tmp_path):

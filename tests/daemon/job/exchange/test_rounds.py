@@ -14,7 +14,7 @@ from daemon.job.exchange.outbox import Outgoing
 from daemon.job.exchange.rounds import RoundExchange
 from daemon.job.exchange.slow_connections import RETRY_ROUNDS
 from daemon.job.life import State, Status
-from daemon.job.state.local_peer import LocalPeer, PlannedSteps
+from daemon.job.state.local_peer import LocalPeer, ReservedSteps
 from daemon.job.state.messages import MIX, NOTES, SLOW, Announce, Passed, Receipt, TrainState
 from daemon.job.state.waiting import FIRST_GAP_S, MIN_WAIT_S, STALL_GAPS, STALL_S
 from daemon.storage.sent import SentLog
@@ -50,7 +50,7 @@ class Local(LocalPeer):
             send_note=lambda peer, note: self.told.append((peer[0], NOTES.decode(note))),
             fetch=self.fetch,
         )
-        super().__init__(overlay, None, EventLog(), SentLog(None, None), PlannedSteps())
+        super().__init__(overlay, None, EventLog(), SentLog(None, None), ReservedSteps())
         self.gate.begin_run(RUN, RoundExchange.allowed_messages)
         self.delays, self.still, self.told = {}, {}, []
         self.trust.refuse = lambda *told: pytest.fail(f"refused: {told}")

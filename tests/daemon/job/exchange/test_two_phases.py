@@ -27,7 +27,7 @@ class AllReduce:
         self.local, self.run = setup.local, setup.run
         self.offered, self.is_offered = {}, defaultdict(trio.Event)
 
-    def leaders(self):
+    def peers_to_follow(self):
         return ()
 
     async def before_training(self, number):

@@ -10,7 +10,7 @@ from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.posted_job import digest_of
 from daemon.job.posting.spreading import JobSpreader
-from daemon.job.state.local_peer import LocalPeer, PlannedSteps
+from daemon.job.state.local_peer import LocalPeer, ReservedSteps
 from daemon.job.state.messages import NOTES, JobOffer, JobRequest, JobState
 from daemon.storage.sent import SentLog
 from daemon.storage.store import Store
@@ -46,7 +46,7 @@ class SpreadingPeer:
             send_note=lambda peer, body: self.said.append((peer, NOTES.decode(body))),
         )
         local = LocalPeer(
-            self.overlay, self.store, self.events, SentLog(None, None), PlannedSteps()
+            self.overlay, self.store, self.events, SentLog(None, None), ReservedSteps()
         )
         self.jobs = JobSpreader(
             local,

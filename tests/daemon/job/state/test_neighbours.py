@@ -409,6 +409,6 @@ def test_reports_of_a_blocked_peer_are_recorded_but_hidden():
 def test_leaders_have_a_model_of_this_run_in_another_round(view, theirs, leads):
     view.on_state("a", theirs)
     mine = msgspec.structs.replace(state(number=6), company=3.0)
-    assert view.leaders(mine, lead=1, rounds=100) == ({"a": 9} if leads else {})
+    assert view.peers_to_follow(mine, lead=1, rounds=100) == ({"a": 9} if leads else {})
     view.on_lost("a")
-    assert view.leaders(mine, lead=1, rounds=100) == {}
+    assert view.peers_to_follow(mine, lead=1, rounds=100) == {}

@@ -17,7 +17,7 @@ from daemon.version import VERSION
 from gossipd.client import REFUSED, UNREACHABLE, ControlError, Target
 from gossipd.script.processes.ranks import current_ranks
 from gossipd.script.runs import finding as runs
-from gossipd.script.runs import run_length as plan
+from gossipd.script.runs import run_length
 from gossipd.script.runs.config_values import FRESH
 from gossipd.script.transport.handshake import Hello
 from learner.job.defaults import as_submitted
@@ -43,7 +43,7 @@ def call(target, method, params=None):
 
 @pytest.fixture(autouse=True)
 def calls_in_memory(monkeypatch):
-    monkeypatch.setattr(plan, "call", call)
+    monkeypatch.setattr(run_length, "call", call)
     monkeypatch.setattr(runs, "call", call)
     monkeypatch.setattr("gossipd.script.runs.config.NEXT_EXPERIMENT_S", 0.0)
     monkeypatch.setattr("gossipd.script.runs.config._gives_up_at", {})
@@ -90,12 +90,12 @@ async def planned(peer, steps, *, run="", fresh=False, fit_job=None):
     def attach():
         target = Target(peer.config.control_socket)
         traits = {"has_samples": False, "passes_samples": False}
-        planner = plan.Planner(target, steps=steps, fit_job=fit_job, **traits)
-        request = runs.RunRequest(target, run, planner, current_ranks())
+        fitter = run_length.JobFitter(target, steps=steps, fit_job=fit_job, **traits)
+        request = runs.RunRequest(target, run, fitter, current_ranks())
         while len(locations) < 2 and (not locations or locations[-1].reason):
             locations.append(request.locate(Hello(parameters=[], why_uncorrected="")))
         rounds, local_steps = length_at(peer)
-        planner.name_ignored_steps(rounds=rounds, run_steps=rounds * local_steps)
+        fitter.name_ignored_steps(rounds=rounds, run_steps=rounds * local_steps)
 
     with pytest.MonkeyPatch.context() as patch:
         if fresh:
@@ -220,9 +220,9 @@ async def test_a_file_without_its_local_steps_switches_the_plan_on(peers):
 async def test_a_client_of_flower_plans_anew_and_keeps_what_is_written(peers):
     async def fitted(rounds):
         def fit_job(job):
-            return plan.for_flower(job, rounds=rounds, weighted=True)
+            return run_length.for_flower(job, rounds=rounds, weighted=True)
 
-        await beside(ann, lambda: plan.plan_fits(Target(None), rounds, weighted=True))
+        await beside(ann, lambda: run_length.fit_to_flower(Target(None), rounds, weighted=True))
         return await planned(ann, 0, fit_job=fit_job)
 
     async with peers() as start:

@@ -1,6 +1,6 @@
 """Chooses the noise for the remaining steps of a job with differential privacy (DP-SGD).
 
-The learner calls this for the daemon's command PlanPrivacy. Two privacy budgets (ε, δ) apply: the
+The learner calls this for the daemon's command ScheduleNoise. Two privacy budgets (ε, δ) apply: the
 job's budget for this run, and the owner's limit over all jobs on these data.
 `learner.privacy.budget` does the accounting. *Noise* is the noise multiplier, and *rate* is the
 probability that a record is in a step's batch.
@@ -17,14 +17,14 @@ from dataclasses import replace
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 from learner.job.settings import Job
-from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, plan
-from learner.protocol.messages import PlanPrivacy, PrivacyPlanned
+from learner.privacy.budget import MAX_NOISE, Budget, Steps, epsilon, noise_schedule
+from learner.protocol.messages import NoiseScheduled, ScheduleNoise
 from learner.training.local_training import LocalTraining
 
 NO_EPSILON = 1e-6  # an ε so small that it allows no step
 
 
-def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> PrivacyPlanned:
+def choose_noise(trainer: LocalTraining, job: Job, command: ScheduleNoise) -> NoiseScheduled:
     """Plan the noise, let the trainer use it from now on, and return the reply to the command.
     Raises LearnerError.
     """
@@ -33,9 +33,9 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
     rounds = max(0, job.training.rounds - job.privacy.settle - command.round + 1)
     if not trainer.rate:  # a training script without a known sampling rate: gossipd adds no noise
         trainer.use_noise(0.0)
-        return PrivacyPlanned(0.0, 0.0, round_steps, rounds)
+        return NoiseScheduled(0.0, 0.0, round_steps, rounds)
     taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]
-    chosen = plan(
+    chosen = noise_schedule(
         replace(job.privacy, epsilon=max(NO_EPSILON, job.privacy.epsilon - command.declared)),
         rate=trainer.rate,
         steps=round_steps * rounds,
@@ -48,12 +48,12 @@ def choose_noise(trainer: LocalTraining, job: Job, command: PlanPrivacy) -> Priv
         trainer.use_noise(chosen.noise)
     wanted = Steps(MAX_NOISE, chosen.rate, round_steps * rounds)
     reason = NO_MESSAGE if chosen.steps else _why_no_step(job, command, wanted)
-    return PrivacyPlanned(
+    return NoiseScheduled(
         chosen.noise, chosen.rate, round_steps, chosen.steps // round_steps, reason
     )
 
 
-def _why_no_step(job: Job, command: PlanPrivacy, wanted: Steps) -> Message:
+def _why_no_step(job: Job, command: ScheduleNoise, wanted: Steps) -> Message:
     """Explain why the `wanted` steps exceed the budget even with the maximum noise. Return
     NO_MESSAGE if the reason is only that earlier steps have spent the budget.
     """

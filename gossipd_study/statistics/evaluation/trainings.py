@@ -52,7 +52,7 @@ MIN_STEPS_ALONE = 300
 
 
 @dataclass(frozen=True, slots=True)
-class Plan:
+class Trainings:
     """The trainings of one evaluation."""
 
     together: Job | None = None  # how the folds are trained; None to use held-out records instead
@@ -71,8 +71,8 @@ class _Vetoes(NamedTuple):
     leaving_out_reveals_update: bool
 
 
-def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation[Plan]:
-    """Agree on a plan with the other sites of `group`. Only `Plan.alone` differs between them.
+def trainings_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation[Trainings]:
+    """Agree on a plan with the other sites of `group`. Only `Trainings.alone` differs between them.
 
     `weights` is the number of the model's parameters."""
     sites = len(group.sites)
@@ -88,10 +88,10 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     if vetoes.unsuitable_model or vetoes.alone_too_costly:
         alone = ()
     if job.study.evaluation != CROSS_VALIDATION:
-        return Plan(alone=alone)
+        return Trainings(alone=alone)
     reason = _why_no_cross_validation(job, vetoes)
     if reason:
-        return Plan(alone=alone, notes=(no_cross_validation(reason),))
+        return Trainings(alone=alone, notes=(no_cross_validation(reason),))
 
     notes = []
     reason = _why_no_site_left_out(job, sites, vetoes)
@@ -102,19 +102,19 @@ def plan_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation
     # Spread the job's steps over the rounds that the sites can afford.
     rounds = _affordable_rounds(job, FOLDS + sites if leaves_out else FOLDS, weights)
     steps = job.training.rounds * length.steps
-    planned_length = Length(math.ceil(steps / rounds), length.batch)
-    if rounds != job.training.rounds or planned_length != length:
+    shortened_length = Length(math.ceil(steps / rounds), length.batch)
+    if rounds != job.training.rounds or shortened_length != length:
         notes.append(
-            f"To cost less, these models had {rounds} rounds of {planned_length.steps:,} steps"
+            f"To cost less, these models had {rounds} rounds of {shortened_length.steps:,} steps"
             f" instead of the job's {job.training.rounds:,} of {length.steps:,}. So the final model"
             " can be better or worse than the intervals say, above all in its loss."
         )
-    together = _with_rounds(job, rounds, planned_length)
+    together = _with_rounds(job, rounds, shortened_length)
     if job.training.rows:
         # The job divides its penalty by its guess of the records, and the copy by their true
         # number. Keep the effect the same.
         together = _with_penalty(together, job.optimizer.penalty * all_records / job.training.rows)
-    return Plan(together, leaves_out, alone, tuple(notes))
+    return Trainings(together, leaves_out, alone, tuple(notes))
 
 
 def _own_vetoes(

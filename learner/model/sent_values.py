@@ -27,7 +27,7 @@ BUFFERS = exact("buffers")
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class SentValues:
     """Which values of a message are sent, and as which fields."""
 
     ranges: Ranges  # where the sent values are in the whole message
@@ -36,7 +36,7 @@ class Part:
     lead: int  # how many of the first sent values belong to the message's first vector
 
     @classmethod
-    def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> Part:
+    def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> SentValues:
         """Build the part with a round's fragment of each vector. The order is: the weights of all
         vectors, then their buffers, then the scalars.
         """
@@ -63,7 +63,7 @@ class Part:
         return cls(_joined(ranges), size, tuple(sized), lead)
 
     @classmethod
-    def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
+    def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
         """Build the part that sends all values, in the message's own order."""
         weights = fragments.trained + fragments.fixed
         sized = []
@@ -75,7 +75,7 @@ class Part:
         return cls._of_all(sized, lead=weights + fragments.buffers)
 
     @classmethod
-    def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> Part:
+    def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
         """Build the part for a message that already has only the values to send. Only its first
         vector, the model, has buffers.
         """
@@ -85,7 +85,7 @@ class Part:
         return cls._of_all(sized, lead=weights)
 
     @classmethod
-    def _of_all(cls, fields: Sequence[tuple[Field, int]], *, lead: int) -> Part:
+    def _of_all(cls, fields: Sequence[tuple[Field, int]], *, lead: int) -> SentValues:
         size = sum(count for _, count in fields)
         return cls((slice(0, size),), size, tuple(fields), lead)
 

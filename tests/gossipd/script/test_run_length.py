@@ -7,7 +7,7 @@ import tomllib
 import pytest
 
 from gossipd.client import ControlError, Target
-from gossipd.script.runs import run_length as plan
+from gossipd.script.runs import run_length
 from learner.job.reading import job_from_table
 from learner.schema import as_table
 
@@ -41,9 +41,9 @@ class Daemon:
         self.submissions.append(params)
         return {"run": self.answers["job.show"]["run"]}
 
-    def planner(self, monkeypatch, *, steps=0, samples=False):
-        monkeypatch.setattr(plan, "call", self.call)
-        return plan.Planner(
+    def fitter(self, monkeypatch, *, steps=0, samples=False):
+        monkeypatch.setattr(run_length, "call", self.call)
+        return run_length.JobFitter(
             Target(None),
             steps=steps,
             has_samples=True,
@@ -51,7 +51,7 @@ class Daemon:
         )
 
     def planned(self, monkeypatch, steps):
-        self.planner(monkeypatch, steps=steps).plan("no optimizer")
+        self.fitter(monkeypatch, steps=steps).plan("no optimizer")
         return self.submitted and (self.submitted["rounds"], self.submitted["local_steps"])
 
 
@@ -89,12 +89,12 @@ def test_a_refusal_is_told(monkeypatch, capsys):
 
 def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(monkeypatch):
     daemon = Daemon()
-    planner = daemon.planner(monkeypatch)
-    planner.plan("no optimizer")
+    fitter = daemon.fitter(monkeypatch)
+    fitter.plan("no optimizer")
     assert not daemon.submissions
     for run in ("3-next", "3-next", "4-last"):
         daemon.answers["job.show"] |= {"run": run, "chosen_keys": ["name", "weighting"]}
-        planner.plan("no optimizer")
+        fitter.plan("no optimizer")
     facts = [(params["uncorrected"], params["has_samples"]) for params in daemon.submissions]
     assert facts == [("no optimizer", True)] * 2
 
@@ -102,9 +102,9 @@ def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(mon
 def test_each_script_reads_once_why_the_job_has_not_the_default(monkeypatch, capsys):
     daemon = Daemon(author=OTHER)
     daemon.answers["job.show"]["fallback"] = "this job uses dpsgd"
-    planner = daemon.planner(monkeypatch)
-    planner.explain()
-    planner.explain()
+    fitter = daemon.fitter(monkeypatch)
+    fitter.explain()
+    fitter.explain()
     assert capsys.readouterr().err == "gossipd: this job uses dpsgd\n"
 
 
@@ -112,9 +112,9 @@ def test_each_script_reads_once_why_the_job_has_not_the_default(monkeypatch, cap
 def test_ignored_samples_come_with_the_line_to_write(monkeypatch, capsys, chosen_keys, named):
     daemon = Daemon()
     daemon.answers["job.show"]["chosen_keys"] = chosen_keys
-    daemon.planner(monkeypatch, samples=True).explain()
+    daemon.fitter(monkeypatch, samples=True).explain()
     line = re.search(r"algorithm = \{.*\}", capsys.readouterr().err)[0]
     assert tomllib.loads(line) == {"algorithm": {**named, "weighting": "samples"}}
     daemon.answers["job.show"]["job"]["algorithm"]["weighting"] = "samples"
-    daemon.planner(monkeypatch, samples=True).explain()
+    daemon.fitter(monkeypatch, samples=True).explain()
     assert not capsys.readouterr().err
