@@ -67,7 +67,7 @@ from daemon.job.state.messages import JOBS_SINCE, NOTES, InJob, JobOffer, JobReq
 from daemon.job.state.timeline import Timeline
 from daemon.job.training.places import Places
 from daemon.member_names import MemberNames
-from daemon.results.run_record import keep_record
+from daemon.results.run_history import keep_history
 from daemon.results.script_runs import adopt_earlier_runs
 from daemon.snapshots import MARKED_EVENTS, Snapshots
 from daemon.storage.sent import SentLog
@@ -185,7 +185,7 @@ class Catalogue:
         """Return the table that resolves a user's name for a member; see `Sites.names`."""
         table = self._overlay.table
         members = table.members() if with_relays else []
-        relays = [member for member in members if member.record.peer_id in table.relays]
+        relays = [member for member in members if member.entry.peer_id in table.relays]
         former = [entry.member for entry in table.former]
         return self._local.sites.names(others=[*former, *relays], ids=ids)
 
@@ -266,7 +266,7 @@ class Catalogue:
         await adopt_earlier_runs(job)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(job.work)
-            nursery.start_soon(keep_record, job, self._application)
+            nursery.start_soon(keep_history, job, self._application)
             nursery.start_soon(self._application.follow, job)
 
     def _open(self, job_id: str, terms: Terms) -> _Added:
@@ -497,7 +497,7 @@ class Catalogue:
 
     def may_change_network(self) -> bool:
         """Whether this peer may join another network: it knows no other member and no job."""
-        is_alone = len(self._overlay.table.records()) == 1
+        is_alone = len(self._overlay.table.entries()) == 1
         return is_alone and self.first.posted is None and not self._added
 
     def network_adopted(self, network_id: str) -> None:

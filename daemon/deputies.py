@@ -38,13 +38,13 @@ def appoint(node: Node, peer: str) -> None:
     """Make a member a deputy: encrypt the authority's key for it, and publish that. Only the
     founder can do this.
     """
-    record = node.overlay.members.get(peer)
+    entry = node.overlay.members.get(peer)
     key = node.credentials.authority_key
-    assert record is not None
+    assert entry is not None
     assert key is not None
     network = node.credentials.network
     notices = node.catalogue.notices
-    receiver = read_chain(record.chain).public_key
+    receiver = read_chain(entry.chain).public_key
     sealed = seal_for(receiver, key.private_bytes_raw(), purpose=PURPOSE + network)
     appointed = notices.read_own(DEPUTIES) or {}
     notices.publish(DEPUTIES, appointed | {peer: base64.b64encode(sealed).decode()})

@@ -67,7 +67,7 @@ from overlay.timing import PROFILES
 from overlay.transport.resources import Resources, let_tasks_run_soon
 from overlay.transport.tls import Tls
 from overlay.transport.websocket import Network, Tcp, open_unwrapping_nursery
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 __all__ = ["StartFailed", "run_node"]
 
@@ -242,7 +242,7 @@ async def _open_overlay(
 
     def open_at(address: str) -> AbstractAsyncContextManager[Node]:
         return open_overlay(
-            _own_record(config, store, credentials, network_id),
+            _own_entry(config, store, credentials, network_id),
             make_node,
             network_id=network_id,
             listen=address,
@@ -312,7 +312,7 @@ async def _join_network(
     return network_id, Tls(tcp, credentials.contexts())
 
 
-def _own_record(config: Config, store: Store, credentials: Credentials, network: str) -> Record:
+def _own_entry(config: Config, store: Store, credentials: Credentials, network: str) -> MemberEntry:
     """Build this peer's entry for the member table.
 
     Its *incarnation* is the entry's version number, as in the SWIM protocol: the higher one wins.
@@ -326,4 +326,4 @@ def _own_record(config: Config, store: Store, credentials: Credentials, network:
     store.put({**values, "name": config.node.name} if config.node.name else values)
     trains = config.learner.enabled and not store.get(LEFT)  # LEFT: it has left the first job
     # The entry has no addresses yet, and claims no part of a shared data set (-1).
-    return Record(peer_id, name, (), incarnation, trains, -1)
+    return MemberEntry(peer_id, name, (), incarnation, trains, -1)

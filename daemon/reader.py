@@ -66,7 +66,7 @@ from daemon.job.round.counter import RoundCounter
 from daemon.job.state.run_table import outcome_of
 from daemon.migration import KEPT, VERSION, DirectoryTooNew, open_store
 from daemon.node import Node
-from daemon.results.run_record import read_record
+from daemon.results.run_history import stored_history
 from daemon.results.script_runs import adopt_earlier_runs
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.database import DATABASE
@@ -85,7 +85,7 @@ from overlay.runtime import Overlay
 from overlay.timing import PROFILES
 from overlay.transport.resources import Resources
 from overlay.transport.websocket import open_unwrapping_nursery
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 NO_DAEMON = "no daemon runs"
 NO_ADDRESS = "ws://127.0.0.1:0"  # a placeholder, because the status needs an address
@@ -281,7 +281,7 @@ def _idle_node(
     name = store.get("name") or config.display_name
     trains = config.learner.enabled and not store.get(LEFT)
     # This peer's member entry: no addresses, incarnation 1, and no part of a shared data set.
-    me = Record(peer, name, (), 1, trains, -1)
+    me = MemberEntry(peer, name, (), 1, trains, -1)
     keeper = MemberKeeper(store)
     network = NoNetwork()
     now = trio.current_time()
@@ -353,18 +353,18 @@ def _stored_state(job: LocalJob) -> State:
     outcome = outcome_of(job.local.store, job.run)
     if outcome is not None and outcome.round == position.round:
         return State.FINISHED_ALONE if outcome.is_alone else State.FINISHED
-    record = read_record(job.local.store, job.run)
+    history = stored_history(job.local.store, job.run)
     # Only an end at the current round counts, because a peer that has finished alone goes on when
     # the others return.
     ends = [
         event
-        for event in record["events"]
+        for event in history["events"]
         if event["kind"] in ENDS and event["data"].get("round", 0) == position.round
     ]
     if ends:
         return ENDS[max(ends, key=lambda event: event["last_at"])["kind"]]
     # Earlier releases stored no history, so only the number of rounds shows the end.
-    has_history = bool(record["versions"])  # each history names the versions of the software
+    has_history = bool(history["versions"])  # each history names the versions of the software
     if not has_history and position.round >= position.rounds:
         return State.FINISHED
     return State.STOPPED

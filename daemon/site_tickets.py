@@ -172,12 +172,12 @@ class SiteTickets:
         """
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
         for peer in members:
-            record = self._overlay.members.get(peer)
+            entry = self._overlay.members.get(peer)
             if peer == self._overlay.my_id:
                 return Message("this peer", page="this computer")
             if not self._credentials.is_founder:
                 return Message("only the founder invites a replacement")
-            if peer in authors or (record and read_chain(record.chain).role != "member"):
+            if peer in authors or (entry and read_chain(entry.chain).role != "member"):
                 return Message(
                     "it may invite others or has submitted a job",
                     Remedy(f"first: gossipctl revoke {peer}", page=f"{ASK_OPERATOR} to revoke it"),
@@ -286,10 +286,8 @@ class SiteTickets:
             return site
         # An issuer that is not the founder gets the site only from a live founder that does not
         # train.
-        non_training = [record for record in self._overlay.members.live() if not record.learner]
-        has_such_founder = any(
-            read_chain(record.chain).role == "founder" for record in non_training
-        )
+        non_training = [entry for entry in self._overlay.members.live() if not entry.learner]
+        has_such_founder = any(read_chain(entry.chain).role == "founder" for entry in non_training)
         return site if has_such_founder else ""
 
     def site_for_issuer(self, issuer: str) -> str:
@@ -297,8 +295,8 @@ class SiteTickets:
         gets one only if it trains, and this peer, which signs the certificate, does not.
         """
         members = self._overlay.members
-        record = members.get(issuer)
-        if members.me.learner or record is None or not record.learner:
+        entry = members.get(issuer)
+        if members.me.learner or entry is None or not entry.learner:
             return ""
         return self._free_first_site(issuer, self._catalogue.shown())
 

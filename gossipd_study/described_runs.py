@@ -10,7 +10,7 @@ from daemon.control.errors import RpcError
 from daemon.job.local_job import LocalJob
 from daemon.job.posting.posted_job import is_run_name
 from daemon.job.training.checkpoint_folders import SavedRun
-from daemon.results.run_record import ENDS, read_record
+from daemon.results.run_history import ENDS, stored_history
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.runs import DescribedRun
 from gossipd_study.answer.in_short import cautions, of_one_site, of_study, question
@@ -71,7 +71,7 @@ def _describe(
     """Describe a run, without its changes. Reads the store."""
     store = job.local.store
     answer = stored_answer(store, run)
-    record = read_record(store, run)
+    record = stored_history(store, run)
     trained_at = next((event["at"] for event in record["events"] if event["kind"] in ENDS), None)
     at = answer_times(store).get(run) or trained_at or (saved.saved_at if saved else None)
     sites = settings.study.expected if settings else ()

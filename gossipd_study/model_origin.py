@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from daemon.job.posting.posted_job import is_run_name
-from daemon.job.record.sealing import CHANGED, NotVerified, verify
+from daemon.job.provenance.sealing import CHANGED, NotVerified, verify
 from daemon.storage.kept import CHECKPOINTS
 from gossipd.api.model_use import ModelOrigin
 from overlay.identity.keys import KeyUnusable, key_id, read_key
@@ -61,9 +61,9 @@ def provenance_of(file: Path) -> Provenance:
         return _unverified(WAS_CHANGED if error.args == (CHANGED,) else NOT_SIGNED)
     if verified.exporter is None:
         return _unverified(NOT_SIGNED)
-    record = verified.record.to_json()
+    record = verified.provenance.to_json()
     trainers = [*record["sites"], *record["inherited"]]
-    statements = verified.record.signed
+    statements = verified.provenance.signed
     signers = [
         signed.part for signed in statements if signed.read().model_sha256 == verified.model_sha256
     ]

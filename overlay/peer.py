@@ -23,8 +23,8 @@ from overlay.runtime import JoinFailed, Overlay, open_overlay
 from overlay.timing import PROFILES
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.transport.websocket import Tcp
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import MAX_CONTROL_BYTES, Offer, Want
-from overlay.wire.records import Record
 
 __all__ = ["Event", "Peer", "open_peer"]
 
@@ -71,7 +71,7 @@ class Peer:
     @property
     def members(self) -> dict[str, str]:
         """The names of all live members by their ids, this peer included."""
-        return {record.peer_id: record.name for record in self._overlay.members.live()}
+        return {entry.peer_id: entry.name for entry in self._overlay.members.live()}
 
     @property
     def neighbours(self) -> set[str]:
@@ -134,9 +134,9 @@ async def open_peer(
     """
     # Register as a training peer (`learner`). Such a peer opens the connections for large data at
     # once, so both ends of a link can fetch.
-    record = Record(new_id(), name, (), incarnation=1, learner=True, part=-1)
+    entry = MemberEntry(new_id(), name, (), incarnation=1, learner=True, part=-1)
     async with open_overlay(
-        record,
+        entry,
         _Host,
         network_id="" if join else new_id(),
         listen=listen,
@@ -194,8 +194,8 @@ class _Host:
         return self.blobs[want.stream]
 
     def _add(self, kind: str, peer: str, body: bytes = b"") -> None:
-        record = self.overlay.members.get(peer)
+        entry = self.overlay.members.get(peer)
         try:
-            self._new_events.send_nowait(Event(kind, peer, record.name if record else "", body))
+            self._new_events.send_nowait(Event(kind, peer, entry.name if entry else "", body))
         except trio.WouldBlock:
             log.warning("%d events are unread, so a %s is dropped", MAX_EVENTS, kind)

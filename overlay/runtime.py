@@ -62,8 +62,8 @@ from overlay.transport.endpoints import local_end
 from overlay.transport.resources import Resources
 from overlay.transport.traffic import Traffic
 from overlay.transport.websocket import Dialling, Network, open_unwrapping_nursery
+from overlay.wire.entries import Member, MemberEntry
 from overlay.wire.messages import OLDEST_VERSION, Note, Offer
-from overlay.wire.records import Member, Record
 from overlay.wire.revocation import Revocation
 
 __all__ = ["Host", "JoinFailed", "Overlay", "open_overlay"]
@@ -192,7 +192,7 @@ class Overlay:
         """
         return self._machine.reach.is_hidden
 
-    def duplicate(self) -> Record | None:
+    def duplicate(self) -> MemberEntry | None:
         """The record of another daemon that runs with this peer's key (`duplicates`), or None."""
         return self._machine.table.duplicate.at(trio.current_time())
 
@@ -439,7 +439,7 @@ class Overlay:
 
 @asynccontextmanager
 async def open_overlay(
-    me: Record,
+    me: MemberEntry,
     make_host: Callable[[Overlay], H],
     *,
     network_id: str,

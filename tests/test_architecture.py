@@ -30,7 +30,7 @@ LEARNER_CONTRACT = tuple(
 # The laboratory computes its mixing graphs by the overlay's pure functions
 # (docs/architecture.md).
 MEETING_PLACE = "learner/lab/weights.py"
-PURE_GRAPHS = ("overlay.topology", "overlay.wire.records")
+PURE_GRAPHS = ("overlay.topology", "overlay.wire.entries")
 # Decisions without I/O: they run live and in the simulator.
 SANS_IO = ("identity", "wire", "topology", "membership", "detection", "machine")
 DAEMON_LAYERS = ("api", "results", "job")  # each imports only later ones

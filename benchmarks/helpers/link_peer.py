@@ -32,8 +32,8 @@ from overlay.transfer.data_link import Blob
 from overlay.transport.resources import Resources, let_tasks_run_soon
 from overlay.transport.tls import Tls
 from overlay.transport.websocket import Tcp
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import Want
-from overlay.wire.records import Record
 
 PIECE_BYTES = 1 << 20  # that a plain socket sends at once
 BEAT_S = 0.005
@@ -114,7 +114,7 @@ async def open_peer(
     let_tasks_run_soon()
     with pool.opened(), closed_port() as nowhere:
         async with open_overlay(
-            Record(mine.peer_id, "", (), 1, True, -1),
+            MemberEntry(mine.peer_id, "", (), 1, True, -1),
             lambda overlay: Host(overlay, Session(data)),
             network_id=mine.network,
             listen="127.0.0.1:0",

@@ -108,10 +108,10 @@ def pictures(
 
 @functools.cache
 def _read_pictures(folder: Path, part: str, count: int, side: int) -> tuple[Tensor, Tensor]:
-    def read(name: str, header_bytes: int, record_bytes: int) -> Tensor:
+    def read(name: str, header_bytes: int, entry_bytes: int) -> Tensor:
         file = folder / f"{part}-{name}-ubyte"
         with file.open("rb") if file.exists() else gzip.open(file.with_suffix(".gz")) as stream:
-            content = stream.read(header_bytes + count * record_bytes)
+            content = stream.read(header_bytes + count * entry_bytes)
         return torch.frombuffer(bytearray(content[header_bytes:]), dtype=torch.uint8)
 
     pixels = read("images-idx3", 16, 784).view(-1, 1, 28, 28) / 255

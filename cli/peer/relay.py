@@ -88,7 +88,7 @@ def _address(text: str) -> str:
 
 
 def _name(text: str) -> str:
-    from overlay.wire.records import MAX_NAME
+    from overlay.wire.entries import MAX_NAME
 
     if len(text) > MAX_NAME or not text.isprintable():
         raise argparse.ArgumentTypeError(f"a name has at most {MAX_NAME} printable characters")

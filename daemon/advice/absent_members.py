@@ -26,7 +26,7 @@ from gossipd.messages import Message, Remedy
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import short
 from overlay.membership.table import Membership
-from overlay.wire.records import Member, Record, State
+from overlay.wire.entries import Member, MemberEntry, State
 
 MAX_NAMED = 5  # a finding names at most this many members; the others are only counted
 # The API method `overlay.members` lists at most this many former members; the longest absences are
@@ -36,7 +36,7 @@ MAX_LISTED = 100
 
 def has_expired(table: Membership, member: Member) -> bool:
     """Whether a member's last known certificate has expired. A revoked member does not count."""
-    return member.state is not State.REVOKED and table.has_expired(member.record)
+    return member.state is not State.REVOKED and table.has_expired(member.entry)
 
 
 def expired_former(table: Membership) -> list[Member]:
@@ -61,17 +61,17 @@ def examine_absent(node: Node) -> Iterator[Finding]:
         return
     absent = [(former.member, former.expires_at <= now) for former in table.former]
     absent += [(m, has_expired(table, m)) for m in table.members() if not m.is_live]
-    live_names = {record.name for record in table.live()}
+    live_names = {entry.name for entry in table.live()}
     unreachable = []
     expired = []
     for member, is_expired in absent:
-        if member.record.name in live_names:
+        if member.entry.name in live_names:
             continue
         # The founder renews its own certificate when it starts.
-        if is_expired and read_chain(member.record.chain).role != "founder":
-            expired.append(member.record)
-        elif member.state is State.DEAD and member.record.peer_id not in table.relays:
-            unreachable.append(member.record)
+        if is_expired and read_chain(member.entry.chain).role != "founder":
+            expired.append(member.entry)
+        elif member.state is State.DEAD and member.entry.peer_id not in table.relays:
+            unreachable.append(member.entry)
     revoke_remedy = Remedy(
         "if one is gone for good, the founder runs: gossipctl revoke ID", page=""
     )
@@ -89,7 +89,7 @@ def examine_absent(node: Node) -> Iterator[Finding]:
         yield Finding("expired", "note", Message(text, return_remedy, revoke_remedy))
 
 
-def _names(records: Sequence[Record]) -> str:
+def _names(records: Sequence[MemberEntry]) -> str:
     """List the names and ids of the last few members, and the number of the others."""
     names = ", ".join(f"{r.name} ({short(r.peer_id)})".strip() for r in records[-MAX_NAMED:])
     more = len(records) - MAX_NAMED

@@ -14,7 +14,7 @@ from daemon.advice.finding import Finding
 from daemon.node import Node
 from gossipd.messages import Message
 from overlay.identity.ids import is_id, short
-from overlay.wire.records import State
+from overlay.wire.entries import State
 
 MAX_FINDINGS = 5  # further targets are only counted
 
@@ -28,8 +28,8 @@ def examine_dials(node: Node) -> Iterator[Finding]:
     unlinked_targets = [target for target in failures if _is_link_wanted(node, target)]
     unlinked_targets.sort(key=lambda target: (target not in table.relays, target))
     for target in unlinked_targets[:MAX_FINDINGS]:
-        record = table.get(target)
-        name = f"{record.name} ({short(target)})" if record else target
+        entry = table.get(target)
+        name = f"{entry.name} ({short(target)})" if entry else target
         yield Finding("dial", "note", Message(f"no link to {name}: {failures[target].cause}"))
     if remaining_targets := unlinked_targets[MAX_FINDINGS:]:
         yield Finding(

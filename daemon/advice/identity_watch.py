@@ -21,11 +21,11 @@ def other_daemon(node: Node) -> Message:
     """Return a message that says which other daemon uses this peer's identity, and what to do. It
     is empty if there is no such daemon.
     """
-    record = node.overlay.duplicate()
-    if record is None:
+    entry = node.overlay.duplicate()
+    if entry is None:
         return NO_MESSAGE
-    addresses = " ".join(record.addresses) or "an unknown address"
-    other_description = f"{record.name!r} at {addresses}."
+    addresses = " ".join(entry.addresses) or "an unknown address"
+    other_description = f"{entry.name!r} at {addresses}."
     return Message(
         f"another daemon runs with this peer's identity: {other_description}",
         Remedy(

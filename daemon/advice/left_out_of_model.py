@@ -3,8 +3,8 @@ warned, and so is the *author*, who submitted the job.
 
 A *site* is an institution that takes part, and its *records* are its training examples. A *run* is
 one training of a job. It can continue the model of an earlier run, and then *inherits* that run's
-sites. A `Record` is something else: the signed evidence of which sites have trained a run's model.
-`page=` gives a message's wording for the peer's web page.
+sites. A `Provenance` is something else: the signed evidence of which sites have trained a run's
+model. `page=` gives a message's wording for the peer's web page.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from daemon.advice.roster import not_awaited
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
-from daemon.job.record.statements import Record, unrecorded
+from daemon.job.provenance.statements import Provenance, unrecorded
 from daemon.results.contributions import is_in_model, not_in_model
 from gossipd.messages import Message, Remedy
 
@@ -31,14 +31,14 @@ def left_out_of_model(job: LocalJob) -> Message | None:
         return None
     # A halted peer has no final model, so it uses the evidence that the others have sent. That has
     # no hash until the run has ended at one of them.
-    record = job.record.current() if has_model else job.record.of_others()
-    if not record.model_sha256:
+    provenance = job.provenance.current() if has_model else job.provenance.of_others()
+    if not provenance.model_sha256:
         return None
     opening = "Training is finished" if has_model else "The others have finished"
     # `progress.author` is the author's name, or '' if this peer has submitted the job.
     is_author = not progress.author
     # A peer in the state OFF is not meant to train. `is_in_model` returns None if it cannot tell.
-    if progress.state is not State.OFF and is_in_model(job, record) is False:
+    if progress.state is not State.OFF and is_in_model(job, provenance) is False:
         who = progress.author or "You"
         message = Message(
             f"{opening}, but this site's records are not in the model.",
@@ -47,7 +47,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
                 page=f"{who} can repeat the study with all sites that are ready.",
             ),
         )
-    elif is_author and (names := _missed(job, record)):
+    elif is_author and (names := _missed(job, provenance)):
         site_names = ", ".join(names[:NAMED])
         if len(names) > NAMED:
             site_names += f" and {len(names) - NAMED} more"
@@ -58,7 +58,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
                 page="To train anew with all sites, repeat the study.",
             ),
         )
-    elif inherited_only := _only_inherited(job, record):
+    elif inherited_only := _only_inherited(job, provenance):
         message = Message(
             f"{opening}, but {', '.join(inherited_only[:NAMED])} took no step in this run.",
             "The model has those records only from earlier runs.",
@@ -68,33 +68,33 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     return message.with_remedies(SAVE) if has_model else message
 
 
-def _missed(job: LocalJob, record: Record) -> list[str]:
+def _missed(job: LocalJob, provenance: Provenance) -> list[str]:
     """Return the names of the sites that are not in the model, and that could take part if the job
     were repeated.
     """
     not_expected = not_awaited(job) | job.local.progress.withdrawals.keys()
     not_expected_names = {job.local.name_of(peer) for peer in not_expected}
-    return [name for name in not_in_model(job, record) if name not in not_expected_names]
+    return [name for name in not_in_model(job, provenance) if name not in not_expected_names]
 
 
-def _only_inherited(job: LocalJob, record: Record) -> list[str]:
+def _only_inherited(job: LocalJob, provenance: Provenance) -> list[str]:
     """Return the names of the sites whose data are in the model only through earlier runs.
 
     The author is told about all such sites that are live. Any other user is told only about the own
     site.
     """
     local = job.local
-    # A *part* is one site's contribution. `record.sites` has the parts of this run, and
-    # `record.inherited` those of earlier runs.
-    trained = {part.key for part in record.sites}
+    # A *part* is one site's contribution. `provenance.sites` has the parts of this run, and
+    # `provenance.inherited` those of earlier runs.
+    trained = {part.key for part in provenance.sites}
     # Claim nothing if sites may have trained without being named in the record.
-    if not trained or unrecorded(record.gaps):
+    if not trained or unrecorded(provenance.gaps):
         return []
     me = local.overlay.my_id
     is_live = local.overlay.members.is_live
     return [
         "this site" if part.peer == me else local.name_of(part.peer)
-        for part in record.inherited
+        for part in provenance.inherited
         if part.key not in trained
         and (part.peer == me or (not local.progress.author and is_live(part.peer)))
     ]

@@ -99,7 +99,7 @@ def reach(node: Node) -> Finding:
     if not overlay.is_hidden:
         return Finding("reach", "ok", Message("other members can dial this peer"))
     # This peer is hidden. That is fine if a member passes on connections to it.
-    names = [record.name for relay in me.relays if (record := overlay.table.get(relay)) is not None]
+    names = [entry.name for relay in me.relays if (entry := overlay.table.get(relay)) is not None]
     if names:
         text = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
         return Finding("reach", "ok", Message(text))
@@ -181,10 +181,10 @@ def _check_relays(node: Node) -> Iterator[Finding]:
     """
     table = node.overlay.table
     absent = [p for p in sorted(table.relays) if not table.is_live(p) and not node.is_revoked(p)]
-    if member_entries := [record for record in map(table.get, absent) if record]:
+    if member_entries := [entry for entry in map(table.get, absent) if entry]:
         # Show ids too, because a relay that was set up again may have the same name.
         names = node.catalogue.member_names(with_relays=True)
-        name_by_id = {names.shortest_id(record.peer_id): record.name for record in member_entries}
+        name_by_id = {names.shortest_id(entry.peer_id): entry.name for entry in member_entries}
         listed = ", ".join(f"{name} ({peer})" for peer, name in name_by_id.items())
         failures = node.overlay.dial_failures()
         # If each failed dial looks like a machine that is off, say so. Other causes have their own

@@ -76,7 +76,7 @@ def beyond_totals(job: LocalJob) -> Message:
     """
     counted_sites = job.posted.job.study.expected if job.posted else ()
     # The run's `record` lists the sites that have signed that they trained the model.
-    trained = job.record.current().sites
+    trained = job.provenance.current().sites
     # Any member can take any name. So in a network with certificates, a member stands for a counted
     # site only if it is certified for that site.
     has_no_certificates = not job.local.overlay.members.me.chain

@@ -85,7 +85,7 @@ def not_awaited(job: LocalJob) -> set[str]:
     # closed study, they are also all members that belong to none of its sites.
     peers = progress.withdrawals.keys() - sites.members_of_all(study.expected)
     if study.closed:
-        members = {member.record.peer_id for member in job.local.overlay.members.members()}
+        members = {member.entry.peer_id for member in job.local.overlay.members.members()}
         peers |= members - sites.members_of_all(study.sites)
     return peers
 

@@ -162,9 +162,9 @@ def _list_entry(job: LocalJob) -> ListedJob:
     author = brief["author"]
     # The live members that train the job, except those whose owners have declined it or withdrawn.
     trainers = [
-        record.peer_id
-        for record in local.overlay.members.live()
-        if record.learner and record.peer_id not in local.progress.withdrawals
+        entry.peer_id
+        for entry in local.overlay.members.live()
+        if entry.learner and entry.peer_id not in local.progress.withdrawals
     ]
     # In a closed study, only the members of its listed institutions (sites) train.
     if posted.job.study.closed:

@@ -9,7 +9,7 @@ Terms:
   it. A network has a *first* job, and can have *added* jobs;
 - `node` is the running daemon. Its `signer` is None in a network without certificates.
 
-A *revocation* is a signed statement that excludes a member for good. A member's `record` is its
+A *revocation* is a signed statement that excludes a member for good. A member's `entry` is its
 signed entry in the member table, with its certificate `chain`. A job's `posted` is its submitted
 version, and a *run* is one training of it. ε is the privacy budget that a run with differential
 privacy spends.
@@ -74,15 +74,15 @@ async def revoke(
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
     # Find the member's entry, also if it is a former member; None if it is forgotten.
     former = node.overlay.table.former.get(revoked)
-    record = former.member.record if former is not None else node.overlay.table.get(revoked)
+    entry = former.member.entry if former is not None else node.overlay.table.get(revoked)
     if revoked == node.overlay.my_id:
         raise refused("a peer cannot exclude itself; to end it: gossipctl leave")
-    revocation = signer.revocation(revoked, reason, record)
+    revocation = signer.revocation(revoked, reason, entry)
     # The founder signs with the authority's key, and so can revoke anybody. Another issuer can
     # revoke only the members that it has certified.
     if credentials.authority_key is not None:
         revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
-    elif record is None or node.overlay.my_id not in read_chain(record.chain).issuers:
+    elif entry is None or node.overlay.my_id not in read_chain(entry.chain).issuers:
         raise refused("an issuer revokes only members that it certified: ask the founder")
     if not signer.may_revoke(revocation):
         raise refused("this peer's certificate is not valid now: compare clocks")
@@ -92,7 +92,7 @@ async def revoke(
     # The member is revoked. Deal with the jobs that it has submitted.
     answer: RevokedMember = {
         "revoked": revoked,
-        "name": (site_of(record.chain) or record.name) if record else "",
+        "name": (site_of(entry.chain) or entry.name) if entry else "",
         "reason": reason,
         **await _submit_again(node, revoked),
     }

@@ -55,7 +55,7 @@ from overlay.membership.neighbours import MEMBERSHIP_RINGS, Neighbourhood
 from overlay.runtime import JoinFailed
 from overlay.topology.mixing_matrix import MAX_DENSE
 from overlay.transport.websocket import Tcp
-from overlay.wire.records import Member, Record
+from overlay.wire.entries import Member, MemberEntry
 
 NEEDS_TICKET = (
     "an address only connects members of one network. To join another one, a ticket is needed: run"
@@ -80,13 +80,13 @@ def _robust(chosen: Robust, degree: int) -> Tolerance:
     }
 
 
-def _certificate(record: Record) -> MemberCertificate:
+def _certificate(entry: MemberEntry) -> MemberCertificate:
     """Return a member's role and when its certificate expires. Both are None in a network without
     certificates.
     """
-    if not record.chain:
+    if not entry.chain:
         return {"role": None, "expires_at": None}
-    certified = read_chain(record.chain)
+    certified = read_chain(entry.chain)
     return {
         "role": "relay" if certified.is_relay else certified.role,
         "expires_at": certified.expires_at,
@@ -131,9 +131,9 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
             node,
             job,
             member,
-            left_out=left_out.get(member.record.peer_id, ""),
-            has_key=member.record.peer_id in deputy_ids,
-            version=versions.get(member.record.peer_id),
+            left_out=left_out.get(member.entry.peer_id, ""),
+            has_key=member.entry.peer_id in deputy_ids,
+            version=versions.get(member.entry.peer_id),
         )
         for member in (*table.members(), *expired_former(table))
     ]
@@ -146,34 +146,34 @@ def _member(
     training, or is ''. `has_key` says that it has the network authority's key.
     """
     overlay = node.overlay
-    record = member.record
-    has_known_links = record.peer_id in overlay.links or record.peer_id == overlay.my_id
+    entry = member.entry
+    has_known_links = entry.peer_id in overlay.links or entry.peer_id == overlay.my_id
     # The state of its training, as a neighbour has reported it.
-    state = job.local.view.state(record.peer_id)
+    state = job.local.view.state(entry.peer_id)
     # The member's record in this job says whether it trains (`learner`), and on which part of a
     # shared data set. There, parts count from 0, and -1 means none.
-    job_record = job.local.overlay.members.get(record.peer_id) or record
-    certificate = _certificate(record)
+    job_entry = job.local.overlay.members.get(entry.peer_id) or entry
+    certificate = _certificate(entry)
     return {
-        "peer": record.peer_id,
-        "name": job.local.sites.name_in(record),
-        "site": job.local.sites.of(record.peer_id) or None,
+        "peer": entry.peer_id,
+        "name": job.local.sites.name_in(entry),
+        "site": job.local.sites.of(entry.peer_id) or None,
         "state": str(member.state),
         "expired": has_expired(overlay.table, member),
         "version": version,
-        "addresses": list(record.addresses),
-        "incarnation": record.incarnation,
-        "learner": job_record.learner,
-        "part": job_record.part + 1 if job_record.part >= 0 else None,
-        "self": record.peer_id == overlay.my_id,
-        "neighbour": record.peer_id in overlay.all_links,
-        "links": sorted(overlay.graph.links(record.peer_id)) if has_known_links else None,
+        "addresses": list(entry.addresses),
+        "incarnation": entry.incarnation,
+        "learner": job_entry.learner,
+        "part": job_entry.part + 1 if job_entry.part >= 0 else None,
+        "self": entry.peer_id == overlay.my_id,
+        "neighbour": entry.peer_id in overlay.all_links,
+        "links": sorted(overlay.graph.links(entry.peer_id)) if has_known_links else None,
         **certificate,
         "deputy": has_key and certificate["role"] != "founder",
         "train": state.state if state is not None else None,
-        "trains": "no" if left_out or not job_record.learner else _trains(job, member),
+        "trains": "no" if left_out or not job_entry.learner else _trains(job, member),
         "left_out": left_out,
-        "accuracy": _accuracy(job, record.peer_id),
+        "accuracy": _accuracy(job, entry.peer_id),
     }
 
 
@@ -181,7 +181,7 @@ def _trains(job: LocalJob, member: Member) -> str:
     """Return the column `trains` of a member: 'yes', 'no', or another state of its training, such
     as 'paused'.
     """
-    peer = member.record.peer_id
+    peer = member.entry.peer_id
     if not member.is_live or job.posted is None:
         return "no"
     if peer == job.local.overlay.my_id:
@@ -241,7 +241,7 @@ async def topology(
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
     table = node.overlay.table
     choice = job_graph.choice
-    names = {p: job.local.sites.name_in(record) for p in graphs[0] if (record := table.get(p))}
+    names = {p: job.local.sites.name_in(entry) for p in graphs[0] if (entry := table.get(p))}
     return {
         "peer": job_graph.me,
         "graph": which,

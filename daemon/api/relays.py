@@ -23,8 +23,8 @@ from gossipd.messages import Message
 from overlay.identity.certificates import read_chain
 from overlay.links.adoption import read_code
 from overlay.transport.websocket import Tcp
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import RELAYS_SINCE
-from overlay.wire.records import Record
 
 OLDER = (
     "these members are not known to run gossipd 0.4.0 or later, and would send the relay jobs,"
@@ -68,7 +68,7 @@ async def add(
         raise refused(Message.of(error)) from None
     await node.keeper.save(node.overlay.table, node.overlay.network_id)
     name_of = node.catalogue.name_of
-    names = sorted(name_of(record.peer_id) for record in older)
+    names = sorted(name_of(entry.peer_id) for entry in older)
     issuers = [name_of(r.peer_id) for r in older if read_chain(r.chain).role != "member"]
     warning = OLDER.format(names=", ".join(names)) if names else ""
     if issuers:
@@ -103,19 +103,19 @@ async def remove(
 
 def _described(node: Node, peer: str) -> ListedRelay:
     table = node.overlay.table
-    record = table.get(peer)
-    assert record is not None
+    entry = table.get(peer)
+    assert entry is not None
     return {
         "peer": peer,
-        "name": record.name,
+        "name": entry.name,
         "state": str(table.state(peer)),
-        "addresses": list(record.own_addresses),
+        "addresses": list(entry.own_addresses),
         "linked": peer in node.overlay.all_links,
-        "expires_at": read_chain(record.chain).expires_at,
+        "expires_at": read_chain(entry.chain).expires_at,
     }
 
 
-def _older_members(node: Node) -> list[Record]:
+def _older_members(node: Node) -> list[MemberEntry]:
     """Return the members, online or not, that may run a release too old to tell a relay from other
     members.
     """
@@ -125,7 +125,7 @@ def _older_members(node: Node) -> list[Record]:
         if release != EARLIER_RELEASES:
             protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
     return [
-        record
-        for record in node.overlay.members.records()
-        if protocols.get(record.peer_id, 0) < RELAYS_SINCE and not node.is_revoked(record.peer_id)
+        entry
+        for entry in node.overlay.members.entries()
+        if protocols.get(entry.peer_id, 0) < RELAYS_SINCE and not node.is_revoked(entry.peer_id)
     ]

@@ -276,9 +276,9 @@ def _others(node: Node) -> list[str]:
     records = [overlay.members.get(peer) for peer in sorted(overlay.links)
                if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
     # A neighbour that names `relays` can be reached only through them.
-    best = [min(record.own_addresses, key=_public_first)
-            for record in records
-            if record is not None and record.own_addresses and not record.relays]  # fmt: skip
+    best = [min(entry.own_addresses, key=_public_first)
+            for entry in records
+            if entry is not None and entry.own_addresses and not entry.relays]  # fmt: skip
     return sorted(best, key=_public_first)[:OTHERS]
 
 

@@ -349,7 +349,7 @@ class Callers:
     def absent(self) -> set[str]:
         """Return the members that could be in the mean, and are not calling."""
         named = self._request.peers
-        possible = named or (record.peer_id for record in self._partners.overlay.members.live())
+        possible = named or (entry.peer_id for entry in self._partners.overlay.members.live())
         return self._partners.admitted(possible, named) - {*self.others(), *self._differences}
 
     def audience(self, group: Iterable[str]) -> frozenset[str] | None:

@@ -155,7 +155,7 @@ class LastMean:
         overlay = partners.overlay
         possible = {*partners.users(), *overlay.links}
         if not overlay.links:
-            possible = {record.peer_id for record in overlay.members.live()}
+            possible = {entry.peer_id for entry in overlay.members.live()}
         # Neighbours of an older release are not asked.
         older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
         return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()

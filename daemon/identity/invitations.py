@@ -47,7 +47,7 @@ from overlay.enrolment.tickets import SECRET_BYTES, Ticket, is_ticket, read_tick
 from overlay.identity.certificates import ROLES, Chain, Role, check_chain, read_chain
 from overlay.identity.keys import key_id
 from overlay.runtime import Overlay
-from overlay.wire.records import State
+from overlay.wire.entries import State
 from overlay.wire.revocation import Revocation
 
 MAX_TTL_S = 30 * 86400.0
@@ -313,7 +313,7 @@ class Registrar:
         # An issuer that is offline may have made the ticket.
         for member in self._overlay.members.members():
             is_absent = member.state not in (State.ALIVE, State.REVOKED)
-            if is_absent and read_chain(member.record.chain).role != "member":
+            if is_absent and read_chain(member.entry.chain).role != "member":
                 return Denied("away", AWAY)
         return Denied("unknown", UNKNOWN)
 

@@ -37,7 +37,7 @@ def relay_addresses(table: Membership) -> list[str]:
     ticket has room for only a few.
     """
     records = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
-    addresses_by_rank = zip_longest(*(record.own_addresses for record in records if record))
+    addresses_by_rank = zip_longest(*(entry.own_addresses for entry in records if entry))
     return [address for rank in addresses_by_rank for address in rank if address]
 
 

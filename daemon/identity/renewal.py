@@ -273,13 +273,13 @@ def issuers(overlay: Overlay, wanted: Role) -> list[tuple[str, str]]:
     """
     table = overlay.members
     addresses_by_issuer = []
-    for record in table.live():
-        if record.peer_id == table.me.peer_id or not record.chain:
+    for entry in table.live():
+        if entry.peer_id == table.me.peer_id or not entry.chain:
             continue
-        role = read_chain(record.chain).role
+        role = read_chain(entry.chain).role
         if role == "founder" or (role == "issuer" and wanted == "member"):
             addresses_by_issuer.append(
-                [(record.peer_id, way) for way in overlay.ways_to(record.peer_id)]
+                [(entry.peer_id, way) for way in overlay.ways_to(entry.peer_id)]
             )
     # Interleave the lists: the first address of each issuer, then the second of each, and so on.
     return [way for rank in zip_longest(*addresses_by_issuer) for way in rank if way]

@@ -59,8 +59,8 @@ from daemon.job.posting.member_watch import MemberWatch
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.orders import Orders
 from daemon.job.posting.posted_job import PostedJob
+from daemon.job.posting.provenance_keeper import ProvenanceKeeper
 from daemon.job.posting.readiness import Readiness
-from daemon.job.posting.record_keeper import RecordKeeper
 from daemon.job.posting.sizes import share_sizes
 from daemon.job.posting.spreading import JobSpreader
 from daemon.job.posting.withdrawals import Withdrawals
@@ -176,7 +176,7 @@ class LocalJob:
             local, self.notices, self.board, config.data_dir, first or local
         )
         self.left_out = LeftOut(local, self.notices, self.board)
-        self.record = RecordKeeper(local, self.notices, self.board)
+        self.provenance = ProvenanceKeeper(local, self.notices, self.board)
         self.final_models = FinalModels(local, self.notices)
         self._member_watch = MemberWatch(
             local, self.notices, self.board, older=older, has_learner=config.learner.enabled
@@ -297,7 +297,7 @@ class LocalJob:
             if self._has_learner:
                 nursery.start_soon(self.local.rounds.run)
                 nursery.start_soon(self.left_out.announce)
-                nursery.start_soon(self.record.keep)
+                nursery.start_soon(self.provenance.keep)
                 nursery.start_soon(self._early_end.agree)
                 nursery.start_soon(self._supervisor.obey)
                 nursery.start_soon(self.extension.run, self._supervisor.open_table)
@@ -313,7 +313,7 @@ class LocalJob:
         """Save a checkpoint, also in the middle of a round, before the process ends. A training
         script that this daemon has started ends as well."""
         await self._supervisor.save()
-        self.record.update(at_once=True)
+        self.provenance.update(at_once=True)
         if self._supervises_script:
             await self._supervisor.finish_script("the daemon stops")
 
@@ -428,7 +428,7 @@ class LocalJob:
 
         Raises OSError if that cannot be stored; it then holds until the daemon stops."""
         # Send the rounds trained so far, which the others need for their lists of contributors.
-        self.record.update(at_once=True)
+        self.provenance.update(at_once=True)
         try:
             self.withdrawals.begin(kind)
         finally:
@@ -564,7 +564,7 @@ class LocalJob:
         blob = await run.provide(peer, want)
         holds_trained_model = want.stream not in ANY_JOB.streams
         if run.run == self.run and holds_trained_model:
-            self.record.on_model_leaves()
+            self.provenance.on_model_leaves()
         is_all_or_nothing = want.stream == "model" and run.exchange.is_all_or_nothing
         self.local.record_blob(peer, run.run, "joint" if is_all_or_nothing else want.stream, blob)
         # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
@@ -575,7 +575,7 @@ class LocalJob:
     def _on_posted(self) -> None:
         """Switch all parts to the new current job, and restart the learner."""
         self.base.on_posted()
-        self.record.on_posted()
+        self.provenance.on_posted()
         if (posted := self.board.posted) is not None:
             self._begin_run(posted)
         self.local.trust.forget_run()

@@ -64,7 +64,7 @@ from overlay.runtime import open_overlay
 from overlay.timing import PROFILES, Profile
 from overlay.transport.tls import Tls
 from overlay.transport.websocket import Tcp, open_unwrapping_nursery
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 log = logging.getLogger("gossipd")
 
@@ -214,7 +214,7 @@ async def _serve_network(
     name = given_name or f"relay-{credentials.peer_id[:4]}"
     async with open_overlay(
         # The relay's member entry. It has no addresses yet, does not train, and has no data.
-        Record(
+        MemberEntry(
             credentials.peer_id, name, addresses=(), incarnation=incarnation, learner=False, part=-1
         ),
         partial(

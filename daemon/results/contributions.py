@@ -4,10 +4,10 @@ report and exported models show this.
 Terms:
 - a *run* is one training of a job, and a *site* is an institution that trains. Its *records* are
   its training examples;
-- a `Record` is something else: the collection of the *statements* that sites have signed about
-  their *part* in a run (`daemon.job.record.statements`);
-- a *gap* is a reason why a `Record` may not name all contributors. `unrecorded(gaps)` says whether
-  one of them could hide a member;
+- a `Provenance` is something else: the collection of the *statements* that sites have signed about
+  their *part* in a run (`daemon.job.provenance.statements`);
+- a *gap* is a reason why a `Provenance` may not name all contributors. `unrecorded(gaps)` says
+  whether one of them could hide a member;
 - the *tally* is this peer's own count of its rounds and examples. It is None for a run that this
   peer has not loaded, or that an earlier release has trained.
 
@@ -17,43 +17,43 @@ A member is reported as left out only if no gap could hide its contribution.
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.job.record.statements import GAPS, OLDER, Part, Record, unrecorded
+from daemon.job.provenance.statements import GAPS, OLDER, Part, Provenance, unrecorded
 from daemon.job.state.contribution import Tally, read_tally
 from gossipd.api.record import Contributions
 from overlay.identity.certificates import site_of
-from overlay.wire.records import State
+from overlay.wire.entries import State
 
 
-def is_in_model(job: LocalJob, record: Record) -> bool | None:
-    """Whether this site's data are in the model that `record` describes; None if that is
+def is_in_model(job: LocalJob, provenance: Provenance) -> bool | None:
+    """Whether this site's data are in the model that `provenance` describes; None if that is
     not known.
     """
-    tally = _tally(job, record.run)
+    tally = _tally(job, provenance.run)
     # `is_left_out`: this peer has taken other members' models, which had none of its steps.
     if tally is not None and tally.rounds and not tally.is_left_out:
         return True
-    if _is_named(job, job.local.overlay.my_id, record.parts):
+    if _is_named(job, job.local.overlay.my_id, provenance.parts):
         return True
-    gaps = [*record.gaps, *(tally.gaps if tally else ())]
-    is_nothing_recorded = tally is None and not record.signed
+    gaps = [*provenance.gaps, *(tally.gaps if tally else ())]
+    is_nothing_recorded = tally is None and not provenance.signed
     return None if unrecorded(gaps) or is_nothing_recorded else False
 
 
-def not_in_model(job: LocalJob, record: Record) -> list[str]:
+def not_in_model(job: LocalJob, provenance: Provenance) -> list[str]:
     """Return the names of the other sites and training members whose data are not in the current
     run's final model.
 
     The list is empty if that cannot be known.
     """
-    if record.run != job.run or not _has_ended(record) or unrecorded(record.gaps):
+    if provenance.run != job.run or not _has_ended(provenance) or unrecorded(provenance.gaps):
         return []
     local = job.local
-    parts = record.parts
+    parts = provenance.parts
     me = job.local.overlay.members.me
     others = {
-        member.record.peer_id
+        member.entry.peer_id
         for member in local.overlay.members.members()
-        if member.record.learner and member.state not in (State.LEFT, State.REVOKED)
+        if member.entry.learner and member.state not in (State.LEFT, State.REVOKED)
     } - {local.overlay.my_id}
     missing_members = {local.name_of(peer) for peer in others if not _is_named(job, peer, parts)}
     roster = job.posted.job.study.sites if job.posted is not None else ()
@@ -64,11 +64,11 @@ def not_in_model(job: LocalJob, record: Record) -> list[str]:
     return sorted(missing_members | missing_sites)
 
 
-def contributions(job: LocalJob, record: Record) -> Contributions:
-    """Describe a `Record` for the control API. The key `own` has what only this site knows."""
-    described = record.to_json()
-    tally = _tally(job, record.run)
-    is_current = record.run == job.run
+def contributions(job: LocalJob, provenance: Provenance) -> Contributions:
+    """Describe a `Provenance` for the control API. The key `own` has what only this site knows."""
+    described = provenance.to_json()
+    tally = _tally(job, provenance.run)
+    is_current = provenance.run == job.run
     progress = job.local.progress
     own = tally or Tally()
     # A run that has trained here without a tally was trained by an earlier release.
@@ -77,13 +77,13 @@ def contributions(job: LocalJob, record: Record) -> Contributions:
     if is_older:
         described["gaps"] = [GAPS[OLDER]]
     has_loaded_data = is_current and progress.is_ready and own.data_digest
-    is_known = tally is not None or (bool(record.signed) and not is_older)
+    is_known = tally is not None or (bool(provenance.signed) and not is_older)
     return {
         **described,
-        "is_complete": is_known and not unrecorded(record.gaps),
-        "not_in_model": not_in_model(job, record),
+        "is_complete": is_known and not unrecorded(provenance.gaps),
+        "not_in_model": not_in_model(job, provenance),
         "own": {
-            "is_in_model": is_in_model(job, record),
+            "is_in_model": is_in_model(job, provenance),
             "has_model": tally is not None or is_older,
             "rounds": own.rounds,
             "records": own.records,
@@ -94,31 +94,31 @@ def contributions(job: LocalJob, record: Record) -> Contributions:
     }
 
 
-async def record_for_export(job: LocalJob, run: str) -> Record:
-    """Return the `Record` to put into a run's exported model.
+async def provenance_for_export(job: LocalJob, run: str) -> Provenance:
+    """Return the `Provenance` to put into a run's exported model.
 
     It is empty if an imported file has replaced the model, or if an earlier release has trained it.
     """
-    record = await job.record.of_run(run)
+    provenance = await job.provenance.of_run(run)
     tally = _tally(job, run)
-    return Record(run) if tally is None or tally.is_replaced else record
+    return Provenance(run) if tally is None or tally.is_replaced else provenance
 
 
-def has_share(job: LocalJob, record: Record, peer: str) -> bool:
+def has_share(job: LocalJob, provenance: Provenance, peer: str) -> bool:
     """Whether a member's data count as part of the current run. Until the run has ended, the data
     of all members do.
     """
-    if not _has_ended(record) or unrecorded(record.gaps):
+    if not _has_ended(provenance) or unrecorded(provenance.gaps):
         return True
     # If no site has taken steps in this run, the sites of the runs that it continues count.
-    return any(part.peer == peer for part in record.sites or record.inherited)
+    return any(part.peer == peer for part in provenance.sites or provenance.inherited)
 
 
-def _has_ended(record: Record) -> bool:
+def _has_ended(provenance: Provenance) -> bool:
     """Whether the run has ended, here or at the members from whose statements the record is made.
     Only then has the record the final model's hash.
     """
-    return bool(record.model_sha256)
+    return bool(provenance.model_sha256)
 
 
 def _tally(job: LocalJob, run: str) -> Tally | None:

@@ -43,7 +43,7 @@ from daemon.job.state.run_table import (
     row_of,
 )
 from daemon.job.training.checkpoint_folders import checkpoint_dir, saved_runs
-from daemon.results.run_record import ENDS, read_record
+from daemon.results.run_history import ENDS, stored_history
 from daemon.storage.job_store import JobStore
 from gossipd.api.runs import DescribedRun, RunOwner
 from gossipd.script.runs.credentials import without_credentials
@@ -362,7 +362,7 @@ def _first_table(job: LocalJob) -> dict[str, str]:
 
 def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | None:
     """Rebuild a run's outcome from its stored events and rounds; None if it has not ended."""
-    record = read_record(store, run)
+    record = stored_history(store, run)
     ends = [event for event in record["events"] if event["kind"] in ENDS]
     if not ends:
         return None

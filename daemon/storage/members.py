@@ -4,7 +4,8 @@ A *former* member has been absent for so long that the member table no longer li
 remembered, and this peer still tries to connect to it (*dials* it).
 
 Terms:
-- a member's `Record` is its signed entry in the table, with its name, addresses and certificates;
+- a member's `MemberEntry` is its signed entry in the table, with its name, addresses and
+  certificates;
 - a *revocation* is a signed statement that excludes a member from the network;
 - an *issuer* is a member that may sign certificates, and the *founder* created the network.
 
@@ -38,8 +39,8 @@ from overlay.membership.former import Absent
 from overlay.membership.signatures import Forged, Signer
 from overlay.membership.table import FORGET_S, Membership
 from overlay.wire.codec import WireError
+from overlay.wire.entries import Member, MemberEntry, State
 from overlay.wire.messages import CONTROL, Revoked
-from overlay.wire.records import Member, Record, State
 from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd")
@@ -114,8 +115,8 @@ class MemberKeeper:
                 members.append(_member(row))
             except (KeyError, TypeError, ValueError) as error:
                 log.warning("a remembered member cannot be read: %s", error)
-        self._saved = {member.record.peer_id: member for member in members}
-        return [m for m in members if signer is None or self._has_valid_record(m, signer)]
+        self._saved = {member.entry.peer_id: member for member in members}
+        return [m for m in members if signer is None or self._has_valid_entry(m, signer)]
 
     def former(self) -> list[Absent]:
         """Return the stored former members, and the members that `remembered` has left out because
@@ -127,19 +128,19 @@ class MemberKeeper:
             try:
                 absent_s = max(0.0, now - row.pop("absent_since"))
                 member = _member(row)
-                if member.record.chain:
-                    read_chain(member.record.chain)
+                if member.entry.chain:
+                    read_chain(member.entry.chain)
                 former.append(Absent(member, absent_s))
             except (KeyError, TypeError, ValueError, BadCertificate) as error:
                 log.warning("a former member cannot be read: %s", error)
-        self._saved_former = {member.record.peer_id: member for member, _ in former}
+        self._saved_former = {member.entry.peer_id: member for member, _ in former}
         # These count as absent for FORGET_S, the time after which the table drops a member.
-        for entry in self._not_valid_now.values():
-            record = entry.member.record
-            state = entry.member.state
+        for invalid in self._not_valid_now.values():
+            entry = invalid.member.entry
+            state = invalid.member.state
             if state is not State.REVOKED:
                 state = State.LEFT if state is State.LEFT else State.DEAD
-                former.append(Absent(Member(record, state), FORGET_S))
+                former.append(Absent(Member(entry, state), FORGET_S))
         return former
 
     def returned(self, signer: Signer) -> list[Member]:
@@ -149,22 +150,22 @@ class MemberKeeper:
         entries = self._not_valid_now.values()
         valid = [entry.member for entry in entries if entry.begins_at <= now < entry.expires_at]
         for member in valid:
-            del self._not_valid_now[member.record.peer_id]
-        return [member for member in valid if self._has_valid_record(member, signer)]
+            del self._not_valid_now[member.entry.peer_id]
+        return [member for member in valid if self._has_valid_entry(member, signer)]
 
-    def _has_valid_record(self, member: Member, signer: Signer) -> bool:
+    def _has_valid_entry(self, member: Member, signer: Signer) -> bool:
         """Whether a member's record is correctly signed, with a certificate that is valid now. If
         only the time is wrong, the member is noted in `_not_valid_now`.
         """
-        record = member.record
+        entry = member.entry
         try:
-            if signer.knows(record):
+            if signer.knows(entry):
                 return True
         except Forged as error:
             log.warning("a remembered member is left out: %s", error)
         else:
-            certified = read_chain(record.chain)
-            self._not_valid_now[record.peer_id] = _NotValidNow(
+            certified = read_chain(entry.chain)
+            self._not_valid_now[entry.peer_id] = _NotValidNow(
                 member, certified.begins_at, certified.expires_at
             )
         return False
@@ -175,7 +176,7 @@ class MemberKeeper:
             return
         version = table.version
         current = {
-            m.record.peer_id: m for m in table.members() if m.record.peer_id != table.me.peer_id
+            m.entry.peer_id: m for m in table.members() if m.entry.peer_id != table.me.peer_id
         }
         # Keep the rows of the members whose certificates are not valid now, unless the table has
         # these members again.
@@ -215,7 +216,7 @@ class MemberKeeper:
     async def _save_former(self, table: Membership) -> None:
         """Write the former members that have changed. Raises StoreFailed."""
         unix_offset_s = time.time() - trio.current_time()
-        former = {entry.member.record.peer_id: entry for entry in table.former}
+        former = {entry.member.entry.peer_id: entry for entry in table.former}
         for peer in self._not_valid_now:  # these stay in the table of regular members
             former.pop(peer, None)
         changed = [
@@ -255,7 +256,7 @@ def _key(revocation: Revocation) -> str:
 
 def _row(member: Member) -> dict[str, Any]:
     """Convert a member to plain JSON values."""
-    fields = msgspec.structs.asdict(member.record)
+    fields = msgspec.structs.asdict(member.entry)
     return {**msgspec.to_builtins(fields), "state": str(member.state)}  # bytes become Base64
 
 
@@ -266,5 +267,5 @@ def _member(row: dict[str, Any]) -> Member:
     addresses = tuple(fields.pop("addresses"))
     chain = tuple(base64.b64decode(certificate) for certificate in fields.pop("chain", ()))
     signature = base64.b64decode(fields.pop("signature", ""))
-    record = Record(**fields, addresses=addresses, chain=chain, signature=signature)
-    return Member(record, state)
+    entry = MemberEntry(**fields, addresses=addresses, chain=chain, signature=signature)
+    return Member(entry, state)

@@ -10,9 +10,9 @@ from daemon.averaging.partners import MAX_USERS
 from daemon.config.settings import ControlSettings
 from daemon.control import bodies, jsonrpc, listener, responses, transfers
 from daemon.job.posting import notice_table, notice_transfer, notices
-from daemon.job.record.statements import MAX_SIGNED_SITES
+from daemon.job.provenance.statements import MAX_SIGNED_SITES
 from daemon.job.state import local_peer, sites
-from daemon.results import run_record
+from daemon.results import run_history
 from daemon.storage import backup
 from gossipd.inputs import limits, networks, pictures
 from gossipd.inputs.limits import amount
@@ -135,7 +135,7 @@ a member that is no neighbour counts unless it reports a reason not to train |
 | the members' versions | {notices.MAX_PROGRAMS} members | a peer learns only its neighbours' |
 | comparing the final models | {notices.MAX_PROGRAMS} members | \
 a peer compares with its neighbours, and `status` may name others as not confirmed |
-| members named in a run's results | {run_record.MAX_MEMBERS:,} | further ones are not named |
+| members named in a run's results | {run_history.MAX_MEMBERS:,} | further ones are not named |
 | sites remembered while they are away | {sites.MAX_KNOWN:,} | the first ones are forgotten |
 | notices passed on at once | {notices.MAX_FLOODED} members; {notices.MAX_PROGRAMS} for orders \
 and for the steps of rounds by the clock | neighbours first ask for what they lack, \

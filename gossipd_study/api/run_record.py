@@ -13,7 +13,7 @@ from daemon.job.privacy.ledger import uncounted
 from daemon.job.state.spent import declared
 from daemon.job.training.failed_epsilon import failed_runs, notice
 from daemon.results.contributions import contributions
-from daemon.results.run_record import read_history
+from daemon.results.run_history import read_history
 from daemon.results.stored_runs import StoredRuns
 from daemon.storage.sent import TICKET
 from gossipd.api.parameters import RunName
@@ -34,7 +34,7 @@ async def show(job: LocalJob, /, run: RunName = "") -> RunRecord:
     await job.local.sent.write()
 
     runs_before = await earlier_runs(job, run)
-    contributed = contributions(job, await job.record.of_run(run))
+    contributed = contributions(job, await job.provenance.of_run(run))
     me = job.local.overlay.members.me
 
     def read() -> RunRecord:

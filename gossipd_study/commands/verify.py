@@ -42,7 +42,7 @@ def _verify(target: Target, arguments: Arguments) -> None:
 
 def checked(path: Path) -> dict[str, Any]:
     """What a file has proved. Raises ControlError."""
-    from daemon.job.record.sealing import UNSIGNED, NotVerified, verify  # loads cryptography
+    from daemon.job.provenance.sealing import UNSIGNED, NotVerified, verify  # loads cryptography
     from gossipd_study.totals.signatures import verify_answer
 
     try:
@@ -55,7 +55,7 @@ def checked(path: Path) -> dict[str, Any]:
         raise ControlError(REFUSED, f"{path} is not verified: {error}") from None
     except OSError as error:
         raise ControlError(REFUSED, f"cannot read {path}: {error.strerror or error}") from None
-    record = verified.record
+    record = verified.provenance
     same = [
         signed.part
         for signed in record.signed

@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.record.statements import Signed
+from daemon.job.provenance.statements import Signed
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import json_codec
 from daemon.job.state.topics import TOTALS

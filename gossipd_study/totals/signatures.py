@@ -19,8 +19,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from daemon.job.record.sealing import CHANGED, UNSIGNED, NotVerified, author_of
-from daemon.job.record.statements import NOTICE, ShortText, Signed
+from daemon.job.provenance.sealing import CHANGED, UNSIGNED, NotVerified, author_of
+from daemon.job.provenance.statements import NOTICE, ShortText, Signed
 from daemon.job.state.topics import TOTALS
 from gossipd.api.study import AnswerSignatures
 from gossipd_study.answer.stored import PAGE_WORDING

@@ -73,8 +73,8 @@ from overlay.membership.signatures import NoSigner, Signer
 from overlay.membership.table import Change
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
+from overlay.wire.entries import AGREEING, MAX_VOTES, Fate, State, Vote
 from overlay.wire.messages import Accusation
-from overlay.wire.records import AGREEING, MAX_VOTES, Fate, State, Vote
 
 # An accusation is stored and forwarded if its author is at most this many ring positions away from
 # its subject.
@@ -130,13 +130,13 @@ class Detector:
         """Accuse a member of silence or of a refused dial, if this peer is one of its observers."""
         if self._table.has_expired(self._table.me):  # all peers refuse an expired certificate
             return
-        record = self._table.live_record(peer)
+        entry = self._table.live_entry(peer)
         # `missed.observed` holds this peer's ring neighbours (`graph.watched`), and the members
         # further along the rings that it observes in place of missed members.
-        if record is None or peer not in self.missed.observed:
+        if entry is None or peer not in self.missed.observed:
             return
-        signature = self._signer.accusation(peer, record.incarnation, refused)
-        accusation = Accusation(peer, record.incarnation, self._table.my_id, refused, signature)
+        signature = self._signer.accusation(peer, entry.incarnation, refused)
+        accusation = Accusation(peer, entry.incarnation, self._table.my_id, refused, signature)
         was_alone = self.missed.is_alone
         self.missed.add(accusation, now)
         self.hear([accusation], "", now)
@@ -155,8 +155,8 @@ class Detector:
         """Check whether an accusation is about the member's current incarnation, and is not known
         yet. `from_table` is true if it comes from another peer's table, and so may be old.
         """
-        record = self._table.live_record(accusation.subject)
-        if record is None or accusation.incarnation != record.incarnation:
+        entry = self._table.live_entry(accusation.subject)
+        if entry is None or accusation.incarnation != entry.incarnation:
             return False
         held = self._against.get(accusation.subject, {}).get(accusation.observer)
         # A second accusation by the same author is news only if it is stronger: a fresh refused
@@ -371,8 +371,8 @@ class Detector:
         self.disputes.follow(changes)
         if not self._against:
             return
-        for record, state, before in changes:
-            peer = record.peer_id
+        for entry, state, before in changes:
+            peer = entry.peer_id
             # A member that joins, dies or returns changes who observes its ring neighbours.
             if State.SUSPECT not in (state, before):
                 self._mark_around(peer)
@@ -384,7 +384,7 @@ class Detector:
             remaining = {
                 o: a
                 for o, a in accusations.items()
-                if is_alive and a.incarnation >= record.incarnation
+                if is_alive and a.incarnation >= entry.incarnation
             }
             if remaining:
                 self._against[peer] = remaining
@@ -534,9 +534,9 @@ class Detector:
             return
         # The table ignores a fate with an outdated incarnation, so use the highest known one.
         fate = self._table.fate(subject)
-        record = self._table.live_record(subject)
+        entry = self._table.live_entry(subject)
         fate_incarnations = [fate.incarnation] if fate else []
-        incarnation = max([*fate_incarnations, record.incarnation if record else 0])
+        incarnation = max([*fate_incarnations, entry.incarnation if entry else 0])
         votes = tuple(accusation.vote for accusation in counted.values())[:MAX_VOTES]
         # The source '' is this peer. The fate is not forwarded, because the other peers derive it
         # from the same accusations.

@@ -35,7 +35,7 @@ from collections.abc import Iterable
 from overlay.membership.table import Change
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
-from overlay.wire.records import AGREEING, MAX_VOTES, Fate, Record, State
+from overlay.wire.entries import AGREEING, MAX_VOTES, Fate, MemberEntry, State
 
 # After a wrong verdict, the neighbours' tables overrule this peer's other verdicts for this many
 # heartbeats. Tables are compared every two to six heartbeats, and the neighbours may have been cut
@@ -61,9 +61,9 @@ class Disputes:
     def dead_elsewhere(self, fate: Fate, now: float) -> None:
         """Note that a neighbour's table has a member as dead."""
         peer = fate.peer_id
-        record = self._table.live_record(peer)
+        entry = self._table.live_entry(peer)
         # There is no dispute if the member is not live here, or has refuted this fate since.
-        if record is None or fate.incarnation < record.incarnation:
+        if entry is None or fate.incarnation < entry.incarnation:
             return
         # Collect the votes from all neighbours' tables, one for each observer.
         earlier = self._deaths[peer].votes if peer in self._deaths else ()
@@ -75,12 +75,12 @@ class Disputes:
         if len(votes) >= AGREEING:
             self._dial_if_overdue(peer, now)
 
-    def live_elsewhere(self, record: Record, now: float) -> None:
+    def live_elsewhere(self, entry: MemberEntry, now: float) -> None:
         """Note that a neighbour's table has a member as live."""
-        peer = record.peer_id
+        peer = entry.peer_id
         fate = self._table.fate(peer)
         # There is a dispute only if the member is dead here, in the same incarnation.
-        if fate is None or fate.state is not State.DEAD or record.incarnation != fate.incarnation:
+        if fate is None or fate.state is not State.DEAD or entry.incarnation != fate.incarnation:
             return
         if now < self._overruled_until:
             self._known.acquit(peer, now)
@@ -141,7 +141,7 @@ class Disputes:
         if self._deaths or self._since:
             for change in changes:
                 if change.state is not State.SUSPECT:
-                    self._end(change.record.peer_id)
+                    self._end(change.entry.peer_id)
 
     def _end(self, peer: str) -> None:
         """Forget the dispute about a member."""

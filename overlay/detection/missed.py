@@ -117,9 +117,9 @@ class MissedMembers:
             return
         self._invalidate()
         for change in changes:
-            record = change.record
-            accusation = self._accusations.get(record.peer_id)
-            if accusation and (not change.is_live or accusation.incarnation < record.incarnation):
+            entry = change.entry
+            accusation = self._accusations.get(entry.peer_id)
+            if accusation and (not change.is_live or accusation.incarnation < entry.incarnation):
                 self.discard(accusation.subject)
 
     def beat(self, now: float) -> None:

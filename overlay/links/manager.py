@@ -50,6 +50,7 @@ from overlay.transport.resources import Resources
 from overlay.transport.traffic import Meter
 from overlay.transport.websocket import ConnectionLost, Network, WebSocket
 from overlay.wire.codec import WireError
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import (
     CONTROL,
     RELAYS_SINCE,
@@ -61,7 +62,6 @@ from overlay.wire.messages import (
     Want,
     Welcome,
 )
-from overlay.wire.records import Record
 from overlay.wire.revocation import Revocation
 
 log = logging.getLogger("gossipd.overlay")
@@ -133,13 +133,13 @@ class LiveLinks:
         member that this peer has never reached.
         """
         link = self.by_peer.get(peer)
-        record = self.machine.table.live_record(peer)
+        entry = self.machine.table.live_entry(peer)
         # `link.address` is what this peer has dialled; '' if the other peer has dialled.
         if link is not None and link.address and link.way == "direct":
             return (link.address,)
-        if record is None or (only_reached and not self.machine.reach.is_reached(peer)):
+        if entry is None or (only_reached and not self.machine.reach.is_reached(peer)):
             return ()
-        return record.own_addresses
+        return entry.own_addresses
 
     async def _ring(self, peer: str) -> trio.abc.Stream:
         """Ask a neighbour to dial this peer, and return that connection. This method exists because
@@ -149,8 +149,8 @@ class LiveLinks:
 
     def ways_to(self, peer: str) -> list[str]:
         """Return the addresses for a further connection to a member, the best first."""
-        record = self.machine.table.get(peer)
-        if record is None:
+        entry = self.machine.table.get(peer)
+        if entry is None:
             return []
         ways = []
         link = self.by_peer.get(peer)
@@ -160,7 +160,7 @@ class LiveLinks:
             # The neighbour has dialled this peer, so it can be asked over the link to dial again.
             # An address with this peer itself as the relay stands for that (`_ring`).
             ways.append(relayed_address(self.machine.table.my_id, peer))
-        ways += self.machine.reach.ways_to(peer, record.addresses)
+        ways += self.machine.reach.ways_to(peer, entry.addresses)
         # NOWHERE is the address of a member that accepts no connections.
         return [way for way in dict.fromkeys(ways) if way != NOWHERE]
 
@@ -214,8 +214,8 @@ class LiveLinks:
         `newest` are its versions. `name` is shown to the user if that peer is not in the member
         table.
         """
-        record = self.machine.table.get(peer)
-        name = (record.name if record else "") or name or short(peer)
+        entry = self.machine.table.get(peer)
+        name = (entry.name if entry else "") or name or short(peer)
         conflict = VersionConflict(peer, name, oldest, newest, trio.current_time())
         if self.conflicts.add(conflict):
             reason = f"{conflict.found}: {conflict.remedy}"
@@ -239,7 +239,7 @@ class LiveLinks:
         `greeting` is the other peer's handshake message. `target` and `address` are what this peer
         has dialled; both are empty if the other peer dialled.
         """
-        record = greeting.record
+        entry = greeting.record
         peer = greeting.record.peer_id
         version = common_version(greeting.version)
         link = Link(
@@ -250,7 +250,7 @@ class LiveLinks:
             address,
             way,
             version,
-            is_relay(record.chain),
+            is_relay(entry.chain),
         )
         orderly = False
         # Register the link. A newer link to the same peer replaces the older link.
@@ -271,7 +271,7 @@ class LiveLinks:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
-                    if self._needs_data_link(link, record):
+                    if self._needs_data_link(link, entry):
                         link.data_wanted.set()
                     if address:
                         nursery.start_soon(self.data.keep_open, link, address)
@@ -288,8 +288,8 @@ class LiveLinks:
                 self.remove(peer)
                 self.step(LinkDown(peer, orderly))
 
-    def _needs_data_link(self, link: Link, record: Record) -> bool:
-        """Whether a new link gets a data link at once. `record` describes the other peer."""
+    def _needs_data_link(self, link: Link, entry: MemberEntry) -> bool:
+        """Whether a new link gets a data link at once. `entry` describes the other peer."""
         me = self.machine.table.me
         # There is no data link if either end is relay-only, with one exception. A member of an
         # older version does not know that this peer is relay-only, and asks it for blobs. It would
@@ -298,7 +298,7 @@ class LiveLinks:
             return False
         # `learner` says whether a member can train. One such end is enough, because the peer that
         # submitted a job serves its pretrained model even if it does not train.
-        return record.learner or me.learner
+        return entry.learner or me.learner
 
     async def watch_certificates(self) -> None:
         """End the links of members whose certificates expire. Runs forever."""
@@ -306,8 +306,8 @@ class LiveLinks:
             await trio.sleep(CERTIFICATES_S)
             self.machine.expire(time.time())
             for peer, link in list(self.by_peer.items()):
-                record = self.machine.table.get(peer)
-                if record is not None and self.signer.has_expired(record):
+                entry = self.machine.table.get(peer)
+                if entry is not None and self.signer.has_expired(entry):
                     log.warning("link to %s ends: its certificate has expired", short(peer))
                     self._drop(link, "your certificate has expired")
 

@@ -243,9 +243,9 @@ class Dialler:
         relays, opens the link itself. If both or neither are such peers, the lower id dials first.
         """
         me = self._table.me
-        record = self._table.get(peer)
+        entry = self._table.get(peer)
         i_have_relays = bool(me.relays)
-        peer_has_relays = record is not None and bool(record.relays)
+        peer_has_relays = entry is not None and bool(entry.relays)
         if i_have_relays != peer_has_relays:
             return i_have_relays
         return me.peer_id < peer
@@ -309,8 +309,8 @@ class Dialler:
         """A member's incarnation (the version of its record; -1 if the member is unknown), and
         whether it is live. If either changes, newer information has made a check unnecessary.
         """
-        record = self._table.get(peer)
-        return (record.incarnation if record else -1), self._table.is_live(peer)
+        entry = self._table.get(peer)
+        return (entry.incarnation if entry else -1), self._table.is_live(peer)
 
     def _end_dial(self, target: str) -> None:
         self._in_flight.pop(target, None)
@@ -353,8 +353,8 @@ class Dialler:
         long that the table has dropped it.
         """
         former = self._table.former.get(peer)
-        record = former.member.record if former is not None else self._table.get(peer)
-        return record.addresses if record is not None else ()
+        entry = former.member.entry if former is not None else self._table.get(peer)
+        return entry.addresses if entry is not None else ()
 
     def _jitter(self, seconds: float) -> float:
         return seconds * self._rng.uniform(0.5, 1.5)

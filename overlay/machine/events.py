@@ -12,8 +12,8 @@ from typing import Literal
 
 from overlay.addresses import Way
 from overlay.membership.view import Report
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import Candidacy, Hello, LinkMessage, Welcome
-from overlay.wire.records import Record
 
 # How a dial has failed:
 # - refused: no process listens on any address of the target;
@@ -26,7 +26,7 @@ DialOutcome = Literal["refused", "unreachable", "declined"]
 class LinkUp:
     """A link to another member is ready.
 
-    - `record`: that member's signed entry, with its id, name and addresses;
+    - `entry`: that member's signed entry, with its id, name and addresses;
     - `digest`: the hash of that member's member table;
     - `target`: the target of this peer's Dial; '' if the other peer dialled;
     - `instance`: random bytes that change when the other peer's process restarts;
@@ -34,7 +34,7 @@ class LinkUp:
     - `relays`: whether the other peer forwards connections between other members.
     """
 
-    record: Record
+    entry: MemberEntry
     digest: int
     target: str
     instance: bytes = b""

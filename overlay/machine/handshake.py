@@ -16,8 +16,8 @@ from overlay.machine.versions import speaks
 from overlay.membership.signatures import Signer
 from overlay.membership.table import Membership
 from overlay.wire.codec import WireError
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import OLDEST_VERSION, PROTOCOL_VERSION, Hello, Refuse, Welcome
-from overlay.wire.records import Record
 from overlay.wire.revocation import Revocation
 
 
@@ -50,7 +50,7 @@ def make_welcome(machine: OverlayMachine, instance: bytes) -> Welcome:
     return Welcome(machine.network_id, table.me, instance, table.digest, relays)
 
 
-def version_refusal(hello: Hello, me: Record) -> Refuse | None:
+def version_refusal(hello: Hello, me: MemberEntry) -> Refuse | None:
     """Return a Refuse if the two peers have no protocol version in common, else None.
 
     This is checked first, because the other fields may mean something else in another version. The
@@ -60,7 +60,7 @@ def version_refusal(hello: Hello, me: Record) -> Refuse | None:
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
-    own_name, other_name = (record.name or short(record.peer_id) for record in (me, hello.record))
+    own_name, other_name = (entry.name or short(entry.peer_id) for entry in (me, hello.record))
     reason = (
         f"{speaks(own_name, OLDEST_VERSION, PROTOCOL_VERSION)},"
         f" {speaks(other_name, oldest, hello.version)}: upgrade gossipd at"
@@ -129,30 +129,30 @@ def is_wrong_member(target: str, answering: str, table: Membership) -> bool:
     return is_id(target) and answering != target and table.is_live(answering)
 
 
-def check_author(record: Record, proven: str, signer: Signer) -> Refuse | None:
+def check_author(entry: MemberEntry, proven: str, signer: Signer) -> Refuse | None:
     """Verify the record in a Hello or Welcome. Returns a Refuse if its certificate is not valid
     now.
 
     `proven` is the id that TLS has authenticated; '' in a network without encryption. Raises
     WireError if the record belongs to another peer, and Forged if its signature is wrong.
     """
-    if proven and record.peer_id != proven:
-        raise WireError(f"{short(proven)} speaks in the name of {short(record.peer_id)}")
-    if signer.knows(record):
+    if proven and entry.peer_id != proven:
+        raise WireError(f"{short(proven)} speaks in the name of {short(entry.peer_id)}")
+    if signer.knows(entry):
         return None
     return Refuse(
         "expired", "the certificate is not valid now: compare clocks, or join with a new ticket"
     )
 
 
-def revocation_of(record: Record, table: Membership) -> Revocation | None:
+def revocation_of(entry: MemberEntry, table: Membership) -> Revocation | None:
     """Return the revocation that keeps the member with this record out of the network, or None."""
     revocations = table.revocations
-    if not revocations or not record.chain:
-        return revocations.get(record.peer_id)
+    if not revocations or not entry.chain:
+        return revocations.get(entry.peer_id)
     # The revocation of its issuer excludes a member too, but only one that is not known yet.
-    known = table.get(record.peer_id) is not None
-    return revocations.against(read_chain(record.chain), known=known)
+    known = table.get(entry.peer_id) is not None
+    return revocations.against(read_chain(entry.chain), known=known)
 
 
 def _other_network(other_network: str, own_network: str) -> str:

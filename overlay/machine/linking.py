@@ -89,7 +89,7 @@ class Linking:
         """Record a new link. Send the other peer any record or fate of itself that it has to
         refute.
         """
-        peer = event.record.peer_id
+        peer = event.entry.peer_id
         was_not_live = not self._table.is_live(peer)
         # This peer has dialled one member, and another member has answered at that address. For the
         # dialled member, that is a failed dial.
@@ -110,7 +110,7 @@ class Linking:
             relays=event.relays,
         )
         self._dialler.linked(peer, event.target, is_direct=event.way == "direct")
-        self._known.learn(event.record, peer, now)
+        self._known.learn(event.entry, peer, now)
         self._reach.linked(event, now)
         self._known.report("link.up", peer)
         revocation = self._table.revocations.get(peer)
@@ -120,11 +120,11 @@ class Linking:
         held = self._table.get(peer)
         # The table may hold a newer record of the peer, from before its restart or from another
         # daemon with the same key. Send it, so that the peer can refute it.
-        records = (held,) if held is not None and held != event.record else ()
+        entries = (held,) if held is not None and held != event.entry else ()
         # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
         fates, accusations = self._detector.meet(peer, now)
-        if records or fates or accusations:
-            self.send(peer, *pages(records, fates, accusations))
+        if entries or fates or accusations:
+            self.send(peer, *pages(entries, fates, accusations))
         if was_not_live and event.digest != self._table.digest:
             # A new or returning member may know much that this peer does not, so compare the tables
             # at once. For other members, differing digests in the heartbeats cause that later.
@@ -176,15 +176,15 @@ class Linking:
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:
         """Handle a failed dial of a member, and accuse the member if the failure is evidence."""
         self._detector.disputes.not_found(peer, now)
-        record = self._table.live_record(peer)
-        if record is None:
+        entry = self._table.live_entry(peer)
+        if entry is None:
             return
         others = self._reach.others
         # This also starts to time the member's absence, which `refused` and `hurry` below need.
         self.accuse_absent(now)
         if refused:
             others.refused(peer)
-        others.missed(peer, record.incarnation)
+        others.missed(peer, entry.incarnation)
         # A failed dial is evidence only if the address is known to work: this peer, or the author
         # of another accusation, has reached it before. Otherwise the member may be behind a router,
         # and gets time to dial this peer (`accuse_absent`).
@@ -214,7 +214,7 @@ class Linking:
     def accuse_absent(self, now: float) -> None:
         """Accuse the observed members that have had no link to this peer for too long."""
         missing = sorted(self._missed.observed.difference(self._links))
-        incarnations = {p: r.incarnation for p in missing if (r := self._table.live_record(p))}
+        incarnations = {p: r.incarnation for p in missing if (r := self._table.live_entry(p))}
         for peer in self._reach.others.absent(incarnations, now):
             # `reconcile` dials only the members in `sought`, so plan a dial of any other member.
             if peer not in self._missed.sought:

@@ -58,6 +58,7 @@ from overlay.membership.view import Knowledge
 from overlay.timing import Profile
 from overlay.topology.mixing_graph import Choice
 from overlay.topology.rings import Rings
+from overlay.wire.entries import Fate, Member, MemberEntry
 from overlay.wire.messages import (
     Accusation,
     Candidacy,
@@ -68,7 +69,6 @@ from overlay.wire.messages import (
     SyncPage,
     SyncRequest,
 )
-from overlay.wire.records import Fate, Member, Record
 from overlay.wire.revocation import Revocation
 
 # The limit for simultaneous links that are not in the graph ("guests"). New peers use them for
@@ -85,7 +85,7 @@ class OverlayMachine:
 
     def __init__(
         self,
-        me: Record,
+        me: MemberEntry,
         *,
         network_id: str,
         profile: Profile,
@@ -347,8 +347,8 @@ class OverlayMachine:
         live = self._tables.learn(page, peer, now)
         # These members are live in the neighbour's table. If one is dead in this peer's table, the
         # two tables are in dispute.
-        for record in live:
-            disputes.live_elsewhere(record, now)
+        for entry in live:
+            disputes.live_elsewhere(entry, now)
         # Tell the neighbour which of them have died or left in a later incarnation than it knows.
         self._linking.send(peer, *self._tables.corrections(live))
         self._on_fates(peer, page.fates, now)
@@ -363,8 +363,8 @@ class OverlayMachine:
 
     def _on_news(self, peer: str, news: News, now: float) -> None:
         """Handle flooded news: member records, fates and accusations."""
-        for record in news.records:
-            self._known.learn(record, peer, now)
+        for entry in news.records:
+            self._known.learn(entry, peer, now)
         if news.fates:
             self._on_fates(peer, news.fates, now)
         if not news.accusations:

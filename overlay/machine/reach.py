@@ -108,8 +108,8 @@ class Reach:
     def is_reached(self, peer: str) -> bool:
         """Whether this peer has dialled a member directly, with success, at its current
         addresses."""
-        record = self._table.get(peer)
-        return record is not None and self.others.is_reached(peer, record.own_addresses)
+        entry = self._table.get(peer)
+        return entry is not None and self.others.is_reached(peer, entry.own_addresses)
 
     def routes(self, dial: Dial) -> Iterator[str]:
         """The addresses to dial, in order; each is computed when the previous one has failed."""
@@ -144,15 +144,15 @@ class Reach:
         reached, starting with the target's observers. The list is empty if this peer has reached
         the target directly before, because a failed direct dial is then evidence of a failure.
         """
-        record = self._table.get(target)
-        if record is None or self.is_reached(target):
+        entry = self._table.get(target)
+        if entry is None or self.is_reached(target):
             return []
         target_observers = self._graph.observers(target)
         reached_neighbours = [
             peer for peer in self._links if peer != target and self.is_reached(peer)
         ]
         reached_neighbours.sort(key=lambda peer: (peer not in target_observers, peer))
-        announced = [peer for peer in record.relays if self._table.is_live(peer)]
+        announced = [peer for peer in entry.relays if self._table.is_live(peer)]
         relays = dict.fromkeys([*announced, *reached_neighbours])
         relays.pop(self._table.my_id, None)
         return list(relays)[:MAX_CALLS]
@@ -165,11 +165,11 @@ class Reach:
 
     def linked(self, event: LinkUp, now: float) -> None:
         """Record what a new link shows about who can dial whom."""
-        record = event.record
-        peer = event.record.peer_id
+        entry = event.entry
+        peer = event.entry.peer_id
         # `event.target` is what this peer has dialled; '' if the other peer has dialled.
         is_dialled = bool(event.target) and event.way == "direct"
-        self.others.linked(peer, event.instance, record.own_addresses, dialled=is_dialled)
+        self.others.linked(peer, event.instance, entry.own_addresses, dialled=is_dialled)
         if event.way == "direct" and not event.target:
             self._direct_callers.add(peer)
         # The member has dialled this peer before, but not this time. Test again whether it still
@@ -257,18 +257,18 @@ class Reach:
 
     def _can_relay(self, peer: str) -> bool:
         """Check whether a member can be this peer's relay: it is linked, it offers to forward
-        connections (`link.relays`), it needs no relays itself (`record.relays`), and this peer has
+        connections (`link.relays`), it needs no relays itself (`entry.relays`), and this peer has
         dialled it directly.
         """
         link = self._links.get(peer)
-        record = self._table.live_record(peer)
-        if link is None or record is None or record.relays:
+        entry = self._table.live_entry(peer)
+        if link is None or entry is None or entry.relays:
             return False
         return link.relays and self.is_reached(peer)
 
     def _has_relays(self, peer: str) -> bool:
-        record = self._table.get(peer)
-        return record is not None and bool(record.relays)
+        entry = self._table.get(peer)
+        return entry is not None and bool(entry.relays)
 
     def _look_for_relays(self) -> None:
         """Dial some unlinked members that seem to be reachable. When such a link opens, `linked`
@@ -301,9 +301,9 @@ class Reach:
         endpoints = {}
         for peer in watched:
             link = self._links.get(peer)
-            record = self._table.get(peer)
-            if link is not None and record is not None:
-                endpoints[peer] = (link.instance, record.own_addresses)
+            entry = self._table.get(peer)
+            if link is not None and entry is not None:
+                endpoints[peer] = (link.instance, entry.own_addresses)
         timeout_s = self._profile.dial_timeout_s
         peers = self.others.to_dial_back(endpoints)
         self.others.forget([*watched, *self._links])
@@ -316,11 +316,11 @@ class Reach:
             del self._upgrades[peer]
         for peer in self._links:
             link = self._links.get(peer)
-            record = self._table.live_record(peer)
-            if link is None or record is None:
+            entry = self._table.live_entry(peer)
+            if link is None or entry is None:
                 continue
             upgrade = self._upgrades.get(peer)
-            own = record.own_addresses
+            own = entry.own_addresses
             # The link is direct. Keep the long pause until the link has lasted that long, so that a
             # direct link that keeps breaking is not retried at short intervals.
             if link.way != "relayed":
@@ -336,7 +336,7 @@ class Reach:
             upgrade.at = now + upgrade.wait_s
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
             # Try the member's own addresses, unless it is hidden.
-            addresses = () if record.relays else own
+            addresses = () if entry.relays else own
             # Also try hole punching, in which a relay lets both ends dial each other at the same
             # moment. One end is enough to ask for that: the end that has dialled the link.
             if link.dialled:

@@ -27,7 +27,7 @@ import random
 from overlay.addresses import NOWHERE
 from overlay.membership.table import Membership
 from overlay.timing import Profile
-from overlay.wire.records import Member, State
+from overlay.wire.entries import Member, State
 
 # The dials of an absent member are spread over at most this many members, because perhaps only one
 # of them can reach it.
@@ -49,7 +49,7 @@ class Redials:
 
     def start(self) -> None:
         """Plan the first dials, after the stored members have been loaded."""
-        self._undialled = [m.record.peer_id for m, _ in self._table.absent() if _may_listen(m)]
+        self._undialled = [m.entry.peer_id for m, _ in self._table.absent() if _may_listen(m)]
 
     def reached(self, peer: str) -> None:
         """This peer has dialled a member directly, with success."""
@@ -72,7 +72,7 @@ class Redials:
         self._dialled_at = {}
         due_at = {}
         for member, since in self._table.absent():
-            peer = member.record.peer_id
+            peer = member.entry.peer_id
             if not _may_listen(member):
                 continue
             wait_s = self._wait_s(member, now - since)
@@ -98,7 +98,7 @@ class Redials:
         each of them waits that many times as long.
         """
         wait_s = self._profile.redial_absent_s(absent_s)
-        if member.state is State.DEAD and member.record.peer_id in self._reached:
+        if member.state is State.DEAD and member.entry.peer_id in self._reached:
             return wait_s
         return wait_s * min(self._table.live_count, MAX_SHARERS)
 
@@ -114,4 +114,4 @@ def _may_listen(member: Member) -> bool:
     """Check whether a dial could reach an absent member. A member that has left and had no
     listening port cannot be reached. A dead member without a port may still have a relay.
     """
-    return member.state is State.DEAD or NOWHERE not in member.record.addresses
+    return member.state is State.DEAD or NOWHERE not in member.entry.addresses

@@ -39,8 +39,8 @@ from overlay.membership.digests import part_of
 from overlay.membership.table import Membership
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
+from overlay.wire.entries import Fate, MemberEntry, State
 from overlay.wire.messages import BUCKETS, Revoked, SyncPage, SyncRequest
-from overlay.wire.records import Fate, Record, State
 
 # For each request, this peer checks the certificates in at most this many parts. A part of a table
 # with 10,000 members takes about 15 ms.
@@ -84,11 +84,11 @@ class AntiEntropy:
             return
         self._checked_part = parts[-1]
         members = table.parts(parts)
-        expired = [m.record for m in members if m.is_live and table.has_expired(m.record)]
-        fates = [Fate(record.peer_id, record.incarnation, State.DEAD) for record in expired]
+        expired = [m.entry for m in members if m.is_live and table.has_expired(m.entry)]
+        fates = [Fate(entry.peer_id, entry.incarnation, State.DEAD) for entry in expired]
         self._known.judge(fates, "", now, tell=False)
 
-    def learn(self, page: SyncPage, source: str, now: float) -> list[Record]:
+    def learn(self, page: SyncPage, source: str, now: float) -> list[MemberEntry]:
         """Store the records from a page of a neighbour's table, and return the records of the
         members that are live in that table. An unknown member that the page lists as dead or left
         is stored in that state.
@@ -96,37 +96,37 @@ class AntiEntropy:
         table = self._known.table
         fates = {fate.peer_id: fate for fate in page.fates}
         live = []
-        for record in page.records:
-            fate = fates.get(record.peer_id)
+        for entry in page.records:
+            fate = fates.get(entry.peer_id)
             # The member is live in the neighbour's table.
-            if fate is None or fate.is_live or fate.incarnation < record.incarnation:
-                live.append(record)
-                self._known.learn(record, source, now)
+            if fate is None or fate.is_live or fate.incarnation < entry.incarnation:
+                live.append(entry)
+                self._known.learn(entry, source, now)
             # It is gone there, and known here. Take only the record: the failure detector decides
             # whether to accept the fate.
-            elif table.get(record.peer_id) is not None:
-                self._known.learn(record, source, now)
+            elif table.get(entry.peer_id) is not None:
+                self._known.learn(entry, source, now)
             # It is gone there, and unknown here. Store it as gone, and note that this peer has not
             # checked that itself.
-            elif record.peer_id not in table.former:
-                self._known.recall(record, fate, now)
-                table.unchecked.add(record.peer_id)
+            elif entry.peer_id not in table.former:
+                self._known.recall(entry, fate, now)
+                table.unchecked.add(entry.peer_id)
         return live
 
-    def corrections(self, live: Iterable[Record]) -> list[SyncPage]:
+    def corrections(self, live: Iterable[MemberEntry]) -> list[SyncPage]:
         """Build pages that correct a neighbour. `live` has the records that the neighbour lists as
         live. If this peer knows a later incarnation of such a member as dead or left, the pages
         have that entry.
         """
         table = self._known.table
-        entries = []
-        for record in live:
-            held = table.get(record.peer_id)
+        rows = []
+        for entry in live:
+            held = table.get(entry.peer_id)
             if held is None or table.is_live(held.peer_id):
                 continue
-            if record.incarnation < held.incarnation and (fate := table.testimony(held.peer_id)):
-                entries.append((held, fate))
-        return whole_pages(entries)
+            if entry.incarnation < held.incarnation and (fate := table.testimony(held.peer_id)):
+                rows.append((held, fate))
+        return whole_pages(rows)
 
 
 def _revocations(table: Membership, parts: Iterable[int]) -> list[Revoked]:
@@ -138,22 +138,22 @@ def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[S
     """Build the pages for these parts of the table. `with_gone` also includes the records of
     members that are dead or have left.
     """
-    records = []  # the records of live members
+    entries = []  # the records of live members
     fates = []  # fates that are not paired with a record
-    entries = []  # (record, fate) of members that are gone; each pair must stay in one page
+    rows = []  # (record, fate) of members that are gone; each pair must stay in one page
     for member in table.parts(parts):
-        fate = table.testimony(member.record.peer_id)
+        fate = table.testimony(member.entry.peer_id)
         if member.is_live:
-            records.append(member.record)
+            entries.append(member.entry)
         if fate is None:
             continue
         # If a member has left but its signed goodbye is not available, send only its fate. A peer
         # that does not know the member would store it as dead.
         if with_gone and not member.is_live and fate.state is member.state:
-            entries.append((member.record, fate))
+            rows.append((member.entry, fate))
         else:
             fates.append(fate)
     # The dead members come last, because an accusation counts only if the receiver already knows
     # its author.
-    living = [SyncPage(page.records, page.fates) for page in pages(records, fates)]
-    return living + whole_pages(entries)
+    living = [SyncPage(page.records, page.fates) for page in pages(entries, fates)]
+    return living + whole_pages(rows)

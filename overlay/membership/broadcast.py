@@ -27,8 +27,8 @@ from itertools import zip_longest
 from typing import TypeVar
 
 from overlay.identity.ids import SIGNATURE_BYTES
+from overlay.wire.entries import Fate, MemberEntry
 from overlay.wire.messages import MAX_CONTROL_BYTES, Accusation, News, Revoked, SyncPage
-from overlay.wire.records import Fate, Record
 from overlay.wire.revocation import Revocation
 
 T = TypeVar("T")
@@ -38,16 +38,16 @@ T = TypeVar("T")
 # MAX_CONTROL_BYTES; the size estimates are a few bytes too high, which leaves room for the header.
 # A signed record has about 700 bytes, an accusation 180.
 ITEMS_PER_PAGE = 128
-RECORDS_PER_PAGE = 128
+ENTRIES_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
 # After a large batch, the pause until the next flush is at most this many intervals.
 MAX_DELAY = 4
-# The rate limit for changes of one member's record: RECORD_BURST changes are forwarded at once, and
-# then one per RECORD_INTERVAL_S. A newer record replaces a waiting record, so the latest is never
+# The rate limit for changes of one member's record: ENTRY_BURST changes are forwarded at once, and
+# then one per ENTRY_INTERVAL_S. A newer record replaces a waiting record, so the latest is never
 # lost.
-RECORD_BURST = 10
-RECORD_INTERVAL_S = 1.0
+ENTRY_BURST = 10
+ENTRY_INTERVAL_S = 1.0
 # Estimated sizes. A *vote* is an accusation inside a fate. An accusation on its own is larger,
 # because it also has the id of the accused member.
 VOTE_BYTES = 136
@@ -61,11 +61,11 @@ class Outbox:
         self._interval_s = interval_s
         self._flush_at = -math.inf  # the earliest time for the next flush
         # The waiting records and fates, by member.
-        self._records: dict[str, Record] = {}
+        self._entries: dict[str, MemberEntry] = {}
         self._fates: dict[str, Fate] = {}
         # The rate limit for records, as a leaky bucket. Each forwarded record moves its member's
-        # time here RECORD_INTERVAL_S further into the future. A record is delayed while that time
-        # is more than RECORD_BURST intervals ahead.
+        # time here ENTRY_INTERVAL_S further into the future. A record is delayed while that time
+        # is more than ENTRY_BURST intervals ahead.
         self._rate_limit_until: dict[str, float] = {}
         # By member: the neighbour that sent the waiting record or fate. It is '' if both a record
         # and a fate wait, so that every neighbour gets them.
@@ -78,17 +78,17 @@ class Outbox:
         """When the next flush is due; infinity if nothing waits."""
         if self._accusations or self._revocations or self._fates:
             return self._flush_at
-        if not self._records:
+        if not self._entries:
             return math.inf
         # Only records wait, and the rate limit may delay all of them.
-        return max(self._flush_at, min(map(self._record_allowed_at, self._records)))
+        return max(self._flush_at, min(map(self._entry_allowed_at, self._entries)))
 
-    def add_record(self, record: Record, source: str) -> None:
+    def add_entry(self, entry: MemberEntry, source: str) -> None:
         """Queue a member's changed record. `source` is the neighbour that sent it, or ''."""
-        peer = record.peer_id
-        self._records[peer] = record
+        peer = entry.peer_id
+        self._entries[peer] = entry
         fate = self._fates.get(peer)
-        if fate is not None and fate.incarnation < record.incarnation:
+        if fate is not None and fate.incarnation < entry.incarnation:
             del self._fates[peer]
         # If a fate waits too, `source` sent only the record and still needs the fate.
         self._sources[peer] = "" if peer in self._fates else source
@@ -96,12 +96,12 @@ class Outbox:
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
         """Queue fates: these members have become suspect or dead, or have left."""
         sources = self._sources
-        records = self._records
+        entries = self._entries
         for fate in fates:
             peer = fate.peer_id
             self._fates[peer] = fate
             # If a record waits too, `source` sent only the fate and still needs the record.
-            sources[peer] = "" if peer in records else source
+            sources[peer] = "" if peer in entries else source
 
     def add_accusations(self, accusations: list[Accusation], source: str) -> None:
         """Queue accusations."""
@@ -118,14 +118,14 @@ class Outbox:
         # Step 1: set aside the records that the rate limit delays. A record is not delayed if a
         # fate of that member waits: a neighbour drops a fate whose record it does not have yet.
         delayed = {
-            peer: record
-            for peer, record in self._records.items()
-            if peer not in self._fates and self._record_allowed_at(peer) > now
+            peer: entry
+            for peer, entry in self._entries.items()
+            if peer not in self._fates and self._entry_allowed_at(peer) > now
         }
         delayed_sources = {peer: self._sources[peer] for peer in delayed}
         for peer in delayed:
-            del self._records[peer], self._sources[peer]
-        self._count_against_rate_limit(self._records, now)
+            del self._entries[peer], self._sources[peer]
+        self._count_against_rate_limit(self._entries, now)
         # Step 2: make each neighbour's messages, without the news that came from that neighbour.
         batches = [(self._still_relevant(batch), source) for batch, source in self._accusations]
         messages: list[tuple[str, News | Revoked]] = []
@@ -138,7 +138,7 @@ class Outbox:
         # `_sources` has one entry for each member whose record or fate was sent.
         item_count = len(self._sources) + sum(len(batch) for batch, _ in batches)
         self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + item_count / ITEMS_PER_PAGE)
-        self._records = delayed
+        self._entries = delayed
         self._fates = {}
         self._sources = delayed_sources
         self._accusations = []
@@ -149,7 +149,7 @@ class Outbox:
         """Count one forwarded record for each of these members."""
         for peer in peers:
             self._rate_limit_until[peer] = (
-                max(now, self._rate_limit_until.get(peer, now)) + RECORD_INTERVAL_S
+                max(now, self._rate_limit_until.get(peer, now)) + ENTRY_INTERVAL_S
             )
         # Bound the memory: an entry whose time has passed has no effect.
         if len(self._rate_limit_until) > 2 * ITEMS_PER_PAGE:
@@ -157,9 +157,9 @@ class Outbox:
                 peer: until for peer, until in self._rate_limit_until.items() if until > now
             }
 
-    def _record_allowed_at(self, peer: str) -> float:
+    def _entry_allowed_at(self, peer: str) -> float:
         """The earliest time to forward another change of a member's record."""
-        return self._rate_limit_until.get(peer, 0.0) - RECORD_BURST * RECORD_INTERVAL_S
+        return self._rate_limit_until.get(peer, 0.0) - ENTRY_BURST * ENTRY_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
         """The accusations, except those against members whose death or leave waits to be sent."""
@@ -172,35 +172,37 @@ class Outbox:
         """
         sources = self._sources
         return pages(
-            [record for peer, record in self._records.items() if link != sources[peer]],
+            [entry for peer, entry in self._entries.items() if link != sources[peer]],
             [fate for peer, fate in self._fates.items() if link != sources[peer]],
             accusations,
         )
 
 
 def pages(
-    records: Sequence[Record], fates: Sequence[Fate] = (), accusations: Sequence[Accusation] = ()
+    entries: Sequence[MemberEntry],
+    fates: Sequence[Fate] = (),
+    accusations: Sequence[Accusation] = (),
 ) -> list[News]:
     """Split news into messages that fit a control link. All records come before the fates, which
     share a message with the last records. So a receiver knows a member before its fate arrives.
     """
-    record_pages = _split(records, record_bytes, RECORDS_PER_PAGE, 2 * KIND_BYTES)
+    entry_pages = _split(entries, entry_bytes, ENTRIES_PER_PAGE, 2 * KIND_BYTES)
     fate_pages = _split(fates, fate_bytes, ITEMS_PER_PAGE)
     accusation_pages = _split(accusations, lambda _: ACCUSATION_BYTES, ITEMS_PER_PAGE)
-    result = [News(page, (), ()) for page in record_pages[:-1]]
-    remaining = zip_longest(record_pages[-1:], fate_pages, accusation_pages, fillvalue=())
+    result = [News(page, (), ()) for page in entry_pages[:-1]]
+    remaining = zip_longest(entry_pages[-1:], fate_pages, accusation_pages, fillvalue=())
     return result + [News(*page) for page in remaining]
 
 
-def whole_pages(entries: Sequence[tuple[Record, Fate]]) -> list[SyncPage]:
+def whole_pages(rows: Sequence[tuple[MemberEntry, Fate]]) -> list[SyncPage]:
     """Split table entries into messages that fit a control link; a record stays with its fate."""
 
-    def entry_bytes(entry: tuple[Record, Fate]) -> int:
-        return record_bytes(entry[0]) + fate_bytes(entry[1])
+    def row_bytes(row: tuple[MemberEntry, Fate]) -> int:
+        return entry_bytes(row[0]) + fate_bytes(row[1])
 
     return [
-        SyncPage(tuple(record for record, _ in page), tuple(fate for _, fate in page))
-        for page in _split(entries, entry_bytes, RECORDS_PER_PAGE, 3 * KIND_BYTES)
+        SyncPage(tuple(entry for entry, _ in page), tuple(fate for _, fate in page))
+        for page in _split(rows, row_bytes, ENTRIES_PER_PAGE, 3 * KIND_BYTES)
     ]
 
 
@@ -222,12 +224,12 @@ def _split(
     return [*result, tuple(page)] if page else result
 
 
-def record_bytes(record: Record) -> int:
+def entry_bytes(entry: MemberEntry) -> int:
     """The estimated size of an encoded record, at most a few bytes too high."""
     # The constants cover the encoding's overhead: 3 bytes for each string, and 24 for the rest.
-    addresses = sum(len(address.encode()) + 3 for address in record.addresses)
-    proof = sum(len(certificate) + 3 for certificate in record.chain) + len(record.signature) + 3
-    return len(record.peer_id) + len(record.name.encode()) + addresses + proof + 24
+    addresses = sum(len(address.encode()) + 3 for address in entry.addresses)
+    proof = sum(len(certificate) + 3 for certificate in entry.chain) + len(entry.signature) + 3
+    return len(entry.peer_id) + len(entry.name.encode()) + addresses + proof + 24
 
 
 def fate_bytes(fate: Fate) -> int:
@@ -243,6 +245,6 @@ def revocation_pages(revocations: Iterable[Revocation]) -> list[Revoked]:
 
 def _revocation_bytes(revocation: Revocation) -> int:
     proof = sum(len(certificate) + 3 for certificate in revocation.chain)
-    proof += record_bytes(revocation.subject) if revocation.subject else 0
+    proof += entry_bytes(revocation.subject) if revocation.subject else 0
     proof += len(revocation.consent)
     return proof + len(revocation.reason.encode()) + SIGNATURE_BYTES + 160

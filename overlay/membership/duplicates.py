@@ -23,7 +23,7 @@ from __future__ import annotations
 
 import math
 
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 LEAP = 1_000_000
 ANSWER_S = 60.0
@@ -36,25 +36,27 @@ class Duplicate:
     """What one peer knows of a daemon with the same key."""
 
     def __init__(self) -> None:
-        self._record: Record | None = None  # the other daemon's; None until a duplicate is proved
+        self._entry: MemberEntry | None = (
+            None  # the other daemon's; None until a duplicate is proved
+        )
         self._heard_at = -math.inf  # when that record arrived
         self._answered_at = -math.inf  # when this peer last refuted a record
 
-    def hear(self, record: Record, now: float) -> bool:
+    def hear(self, entry: MemberEntry, now: float) -> bool:
         """Handle a record of this peer that this peer did not write, and whose incarnation is at
         least the current one. Returns whether to refute it now.
         """
-        is_known = self._record is not None
+        is_known = self._entry is not None
         # Only a record after a refutation proves a duplicate. The first two records are refuted at
         # once, and later ones at most once in ANSWER_S.
         if self._answered_at > -math.inf:
-            self._record = record
+            self._entry = entry
             self._heard_at = now
         if is_known and now - self._answered_at < ANSWER_S:
             return False
         self._answered_at = now
         return True
 
-    def at(self, now: float) -> Record | None:
+    def at(self, now: float) -> MemberEntry | None:
         """The other daemon's record; None if none arrived within KEPT_S."""
-        return self._record if now - self._heard_at < KEPT_S else None
+        return self._entry if now - self._heard_at < KEPT_S else None

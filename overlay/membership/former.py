@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from overlay.identity.certificates import read_chain
-from overlay.wire.records import Member
+from overlay.wire.entries import Member
 
 # This many members take about 15 MB, and 0.7 s to load at a daemon's start.
 MAX_FORMER = 4000
@@ -79,10 +79,10 @@ class FormerMembers:
         """Store a member that has been absent since the monotonic time `since`."""
         expires_at = ends_at = math.inf
         if self._has_certificates:
-            certified = read_chain(member.record.chain)
+            certified = read_chain(member.entry.chain)
             expires_at = certified.expires_at
             ends_at = expires_at + (expires_at - certified.begins_at)
-        self._by_peer[member.record.peer_id] = Former(member, since, expires_at, ends_at)
+        self._by_peer[member.entry.peer_id] = Former(member, since, expires_at, ends_at)
         if len(self._by_peer) > MAX_FORMER:
             del self._by_peer[next(iter(self._by_peer))]
 

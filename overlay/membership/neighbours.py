@@ -4,10 +4,10 @@ which members it averages models.
 Terms:
 - the *rings* are pseudo-random cyclic orders of all members (`overlay.topology.rings`);
 - a member's *observers* watch it for failure;
-- a *learner* is here a member that can train (`record.learner`). A job's *mixing graph* says which
+- a *learner* is here a member that can train (`entry.learner`). A job's *mixing graph* says which
   learners average their models with each other, and its `Choice` names the graph's topology;
 - a *relay* forwards connections for members that cannot be dialled, its *clients*. Any member can
-  be a relay. A client lists its relays in `record.relays`;
+  be a relay. A client lists its relays in `entry.relays`;
 - a *relay-only* member has a certificate that lets it do nothing else. `table.relays` is the set of
   these members;
 - a *participant* is a live member that is not relay-only;
@@ -35,7 +35,7 @@ from overlay.membership.job_graph import JobGraph
 from overlay.membership.table import Change, Membership
 from overlay.topology.mixing_graph import Choice, Row, Topology
 from overlay.topology.rings import IsMember, Rings
-from overlay.wire.records import State
+from overlay.wire.entries import State
 
 # The key of the network's first job.
 MAIN = ""
@@ -123,10 +123,10 @@ class Neighbourhood:
     def follow(self, changes: Sequence[Change]) -> None:
         """Update the graphs after members have joined, died, left, or changed their records."""
         for change in changes:
-            if self._table.my_id in change.record.relays:
-                self.clients.add(change.record.peer_id)
+            if self._table.my_id in change.entry.relays:
+                self.clients.add(change.entry.peer_id)
             else:
-                self.clients.discard(change.record.peer_id)
+                self.clients.discard(change.entry.peer_id)
         # A member that only becomes suspect keeps its place in all graphs.
         relevant = [
             change
@@ -136,7 +136,7 @@ class Neighbourhood:
         if not relevant or self._is_unaffected_by(relevant):
             return
         for change in relevant:
-            self._rings.add(change.record.peer_id)
+            self._rings.add(change.entry.peer_id)
         for graph in self._graphs.values():
             graph.invalidate()
         self._wanted = self._watched = None
@@ -234,8 +234,8 @@ class Neighbourhood:
         """Build the rings of all members in the table, as many rings as any job needs."""
         choices = self._choice, *(choice for choice, _ in self._added_jobs.values())
         rings = Rings(network_id, max(MEMBERSHIP_RINGS, *(choice.rings for choice in choices)))
-        for record in self._table.records():
-            rings.add(record.peer_id)
+        for entry in self._table.entries():
+            rings.add(entry.peer_id)
         return rings
 
     def _make_graphs(self) -> None:
@@ -279,11 +279,11 @@ class Neighbourhood:
             and all(g.exact is None and g.topology.is_local for g in self._graphs.values())
             # With up to seven members, every member is a neighbour of every other.
             and self._table.live_count - len(self._table.relays) > 2 * MEMBERSHIP_RINGS + 1
-            and wanted.isdisjoint([change.record.peer_id for change in changes])
+            and wanted.isdisjoint([change.entry.peer_id for change in changes])
             and all(change.vanished for change in changes)
         )
 
     def _is_learner(self, peer: str) -> bool:
         """Whether a member is live, has a learner, and does not only relay."""
-        record = self._table.live_record(peer)
-        return record is not None and record.learner and peer not in self._table.relays
+        entry = self._table.live_entry(peer)
+        return entry is not None and entry.learner and peer not in self._table.relays

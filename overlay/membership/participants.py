@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from overlay.membership.revocations import Revocations
 from overlay.membership.table import Membership
-from overlay.wire.records import Member, Record, State
+from overlay.wire.entries import Member, MemberEntry, State
 
 
 class Participants:
@@ -23,7 +23,7 @@ class Participants:
         self._table = table
 
     @property
-    def me(self) -> Record:
+    def me(self) -> MemberEntry:
         """This peer's own record."""
         return self._table.me
 
@@ -45,7 +45,7 @@ class Participants:
     def live_count(self) -> int:
         return self._table.live_count - sum(map(self._table.is_live, self._table.relays))
 
-    def get(self, peer: str) -> Record | None:
+    def get(self, peer: str) -> MemberEntry | None:
         return None if peer in self._table.relays else self._table.get(peer)
 
     def state(self, peer: str) -> State | None:
@@ -54,18 +54,18 @@ class Participants:
     def is_live(self, peer: str) -> bool:
         return self._table.is_participant(peer)
 
-    def records(self) -> list[Record]:
+    def entries(self) -> list[MemberEntry]:
         """The records of all members, live or not, in the order of their ids."""
-        return self._without_relays(self._table.records())
+        return self._without_relays(self._table.entries())
 
-    def live(self) -> list[Record]:
+    def live(self) -> list[MemberEntry]:
         return self._without_relays(self._table.live())
 
     def members(self) -> list[Member]:
-        """Like `records`, but each with its state."""
+        """Like `entries`, but each with its state."""
         relays = self._table.relays
-        return [member for member in self._table.members() if member.record.peer_id not in relays]
+        return [member for member in self._table.members() if member.entry.peer_id not in relays]
 
-    def _without_relays(self, records: list[Record]) -> list[Record]:
+    def _without_relays(self, entries: list[MemberEntry]) -> list[MemberEntry]:
         relays = self._table.relays
-        return [record for record in records if record.peer_id not in relays]
+        return [entry for entry in entries if entry.peer_id not in relays]

@@ -37,10 +37,10 @@ from overlay.identity.certificates import (
 from overlay.identity.ids import SIGNATURE_BYTES, id_of_key, short
 from overlay.identity.keys import is_signed, key_id, sign
 from overlay.wire import revocation as revoking
-from overlay.wire.records import Fate, Record, State, Vote
+from overlay.wire.entries import Fate, MemberEntry, State, Vote
 from overlay.wire.revocation import Revocation, consent
 
-RECORD = "record"
+ENTRY = "record"
 ACCUSATION = "accusation"
 GOODBYE = "goodbye"
 
@@ -56,7 +56,7 @@ class Signer(Protocol):
     def authority(self) -> bytes:
         """The certificate of the network's authority, DER; empty without certificates."""
 
-    def record(self, record: Record) -> Record:
+    def entry(self, entry: MemberEntry) -> MemberEntry:
         """This peer's own record, signed."""
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
@@ -67,18 +67,18 @@ class Signer(Protocol):
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
         """This peer's signed statement that it leaves."""
 
-    def knows(self, record: Record) -> bool:
+    def knows(self, entry: MemberEntry) -> bool:
         """Check whether a record is correctly signed, with a certificate that is valid now. Returns
         False for a certificate outside its time of validity, and raises Forged for anything worse.
         """
 
-    def has_expired(self, record: Record) -> bool:
+    def has_expired(self, entry: MemberEntry) -> bool:
         """Whether the certificate in a record that was accepted earlier has expired."""
 
-    def vouches(self, subject: str, vote: Vote, observer: Record) -> bool:
+    def vouches(self, subject: str, vote: Vote, observer: MemberEntry) -> bool:
         """Whether `observer` signed this accusation (`vote`) against `subject`."""
 
-    def has_left(self, record: Record, fate: Fate) -> bool:
+    def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
         """Check whether a member's state (`fate`) says that it has left, and has the member's own
         signature.
         """
@@ -108,8 +108,8 @@ class NoSigner:
     def __init__(self, peer_id: str) -> None:
         self._peer_id = peer_id
 
-    def record(self, record: Record) -> Record:
-        return record
+    def entry(self, entry: MemberEntry) -> MemberEntry:
+        return entry
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
         return b""
@@ -117,16 +117,16 @@ class NoSigner:
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
         return (Vote(self._peer_id, incarnation, True, b""),)
 
-    def knows(self, record: Record) -> bool:
+    def knows(self, entry: MemberEntry) -> bool:
         return True
 
-    def has_expired(self, record: Record) -> bool:
+    def has_expired(self, entry: MemberEntry) -> bool:
         return False
 
-    def vouches(self, subject: str, vote: Vote, observer: Record) -> bool:
+    def vouches(self, subject: str, vote: Vote, observer: MemberEntry) -> bool:
         return True
 
-    def has_left(self, record: Record, fate: Fate) -> bool:
+    def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
         return True
 
     def may_revoke(self, revocation: Revocation) -> bool:
@@ -175,9 +175,9 @@ class MemberSigner:
         BadCertificate."""
         return check_chain(chain, self.authority, self._clock())
 
-    def record(self, record: Record) -> Record:
-        unsigned = msgspec.structs.replace(record, chain=self.chain, signature=b"")
-        signature = sign(self._key, RECORD, self.network, unsigned.words)
+    def entry(self, entry: MemberEntry) -> MemberEntry:
+        unsigned = msgspec.structs.replace(entry, chain=self.chain, signature=b"")
+        signature = sign(self._key, ENTRY, self.network, unsigned.words)
         return msgspec.structs.replace(unsigned, signature=signature)
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
@@ -192,7 +192,7 @@ class MemberSigner:
         self,
         peer_id: str,
         reason: str,
-        subject: Record | None = None,
+        subject: MemberEntry | None = None,
         *,
         successor: Ed25519PrivateKey | None = None,
     ) -> Revocation:
@@ -208,37 +208,37 @@ class MemberSigner:
         )  # fmt: skip
         return seal(unsigned, self._key, self.network, chain=self.chain)
 
-    def knows(self, record: Record) -> bool:
-        if not record.addresses or not all(map(is_address, record.addresses)):
+    def knows(self, entry: MemberEntry) -> bool:
+        if not entry.addresses or not all(map(is_address, entry.addresses)):
             # Without an address, no observer could check whether the member is alive.
-            raise Forged(f"the member entry of {short(record.peer_id)} names no address")
+            raise Forged(f"the member entry of {short(entry.peer_id)} names no address")
         try:
-            owner = self.certified_now(record.chain)
+            owner = self.certified_now(entry.chain)
         except BadCertificate as error:
             if error.kind in ("expired", "early"):
                 return False
-            raise Forged(f"the member entry of {short(record.peer_id)}: {error}") from None
-        if owner.peer_id != record.peer_id or not is_signed(
-            owner.public_key, record.signature, RECORD, self.network, record.words
+            raise Forged(f"the member entry of {short(entry.peer_id)}: {error}") from None
+        if owner.peer_id != entry.peer_id or not is_signed(
+            owner.public_key, entry.signature, ENTRY, self.network, entry.words
         ):
-            raise Forged(f"the member entry of {short(record.peer_id)} has a wrong signature")
+            raise Forged(f"the member entry of {short(entry.peer_id)} has a wrong signature")
         return True
 
-    def has_expired(self, record: Record) -> bool:
-        return self._clock() >= read_chain(record.chain).expires_at
+    def has_expired(self, entry: MemberEntry) -> bool:
+        return self._clock() >= read_chain(entry.chain).expires_at
 
-    def vouches(self, subject: str, vote: Vote, observer: Record) -> bool:
+    def vouches(self, subject: str, vote: Vote, observer: MemberEntry) -> bool:
         words = (subject, vote.incarnation, vote.refused)
         key = read_chain(observer.chain).public_key
         return is_signed(key, vote.signature, ACCUSATION, self.network, words)
 
-    def has_left(self, record: Record, fate: Fate) -> bool:
+    def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
         # A goodbye has the form of exactly one vote, by the member itself, with `refused` set.
         words = (fate.peer_id, fate.incarnation)
         claims = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
         if fate.state is not State.LEFT or claims != [(*words, True)]:
             return False
-        key = read_chain(record.chain).public_key
+        key = read_chain(entry.chain).public_key
         return is_signed(key, fate.votes[0].signature, GOODBYE, self.network, words)
 
     def is_over(self, revocation: Revocation) -> bool:

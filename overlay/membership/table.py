@@ -44,7 +44,7 @@ from overlay.membership.duplicates import LEAP, Duplicate
 from overlay.membership.former import FormerMembers
 from overlay.membership.revocations import Revocations
 from overlay.membership.signatures import NoSigner, Signer
-from overlay.wire.records import AGREEING, MAX_VOTES, Fate, Member, Record, State, Vote
+from overlay.wire.entries import AGREEING, MAX_VOTES, Fate, Member, MemberEntry, State, Vote
 from overlay.wire.revocation import Revocation
 
 # For this time, jobs and users still see an absent member, and new members learn of it.
@@ -56,10 +56,10 @@ MAX_HEARD_INCARNATION = 2**52
 
 
 class Change(NamedTuple):
-    """A change of the table: `record` and `state` are the new entry, `before` is the previous state
+    """A change of the table: `entry` and `state` are the new entry, `before` is the previous state
     (None if the member was unknown)."""
 
-    record: Record
+    entry: MemberEntry
     state: State
     before: State | None
 
@@ -87,10 +87,10 @@ class Membership:
     members that are not alive.
     """
 
-    def __init__(self, me: Record, *, signer: Signer | None = None) -> None:
+    def __init__(self, me: MemberEntry, *, signer: Signer | None = None) -> None:
         self._signer: Signer = signer or NoSigner(me.peer_id)
-        me = self._signer.record(me)
-        self._records: dict[str, Record] = {me.peer_id: me}
+        me = self._signer.entry(me)
+        self._entries: dict[str, MemberEntry] = {me.peer_id: me}
         self._fates: dict[str, Fate] = {}
         # For each member that is dead, has left or is revoked: since when. The oldest entry is
         # first. A member is live exactly if it has a record and is not in this dict.
@@ -102,7 +102,7 @@ class Membership:
         # The members that `forget` has moved out of the table. Read-only for callers.
         self.former = FormerMembers(has_certificates=bool(self._signer.authority))
         self._digests = Digests()
-        # Whether `_records` is shared with a fork, and must be copied before a change.
+        # Whether `_entries` is shared with a fork, and must be copied before a change.
         self._shared = False
         self._revocations = Revocations()
         # Watches for a second process that runs with this peer's key.
@@ -116,8 +116,8 @@ class Membership:
     def fork(self, my_id: str) -> Membership:
         """A copy of this table for the member `my_id`; simulations start with such copies. Both
         tables share the records until one changes them."""
-        twin = Membership(self._records[my_id])
-        twin._records = self._records
+        twin = Membership(self._entries[my_id])
+        twin._entries = self._entries
         twin._fates = dict(self._fates)
         twin._not_live_since = dict(self._not_live_since)
         twin._digests = self._digests.fork()
@@ -129,13 +129,13 @@ class Membership:
     # Queries.
 
     @property
-    def me(self) -> Record:
+    def me(self) -> MemberEntry:
         """This peer's own record."""
-        return self._records[self.my_id]
+        return self._entries[self.my_id]
 
-    def has_expired(self, record: Record) -> bool:
+    def has_expired(self, entry: MemberEntry) -> bool:
         """Whether a member's certificate has expired, so that no peer accepts its links."""
-        return self._signer.has_expired(record)
+        return self._signer.has_expired(entry)
 
     @property
     def revocations(self) -> Revocations:
@@ -166,11 +166,11 @@ class Membership:
     @property
     def live_count(self) -> int:
         """How many members are alive or suspect, this peer included."""
-        return len(self._records) - len(self._not_live_since)
+        return len(self._entries) - len(self._not_live_since)
 
-    def get(self, peer: str) -> Record | None:
+    def get(self, peer: str) -> MemberEntry | None:
         """A peer's record; None if the peer is unknown."""
-        return self._records.get(peer)
+        return self._entries.get(peer)
 
     def fate(self, peer: str) -> Fate | None:
         """A peer's fate; None if the peer is alive or unknown."""
@@ -181,35 +181,35 @@ class Membership:
         fate = self._fates.get(peer)
         if fate is not None:
             return fate.state
-        return State.ALIVE if peer in self._records else None
+        return State.ALIVE if peer in self._entries else None
 
     def is_live(self, peer: str) -> bool:
         """Whether a peer is a live member."""
-        return peer in self._records and peer not in self._not_live_since
+        return peer in self._entries and peer not in self._not_live_since
 
     def is_participant(self, peer: str) -> bool:
         """Whether a peer is a live member and no relay."""
         return self.is_live(peer) and peer not in self.relays
 
-    def live_record(self, peer: str) -> Record | None:
+    def live_entry(self, peer: str) -> MemberEntry | None:
         """The record of a live member, None for any other peer."""
-        return None if peer in self._not_live_since else self._records.get(peer)
+        return None if peer in self._not_live_since else self._entries.get(peer)
 
-    def records(self) -> list[Record]:
+    def entries(self) -> list[MemberEntry]:
         """Every record, in the order of the peer ids."""
-        return [self._records[peer] for peer in sorted(self._records)]
+        return [self._entries[peer] for peer in sorted(self._entries)]
 
     def members(self) -> list[Member]:
         """Every member with its state, in the order of the peer ids."""
-        return [Member(record, self._state_of(record.peer_id)) for record in self.records()]
+        return [Member(entry, self._state_of(entry.peer_id)) for entry in self.entries()]
 
-    def live(self) -> list[Record]:
+    def live(self) -> list[MemberEntry]:
         """The alive and suspect members, this peer included, in the order of the peer ids."""
-        return [record for record in self.records() if record.peer_id not in self._not_live_since]
+        return [entry for entry in self.entries() if entry.peer_id not in self._not_live_since]
 
     def live_ids(self) -> Iterator[str]:
         """The ids of the live members, in an arbitrary but deterministic order."""
-        return (peer for peer in self._records if peer not in self._not_live_since)
+        return (peer for peer in self._entries if peer not in self._not_live_since)
 
     def absent(self) -> Iterator[tuple[Member, float]]:
         """Yield the other members that are dead or have left, including former members, each with
@@ -220,7 +220,7 @@ class Membership:
         for peer, since in self._not_live_since.items():
             state = self._fates[peer].state
             if peer != self.my_id and state is not State.REVOKED:
-                yield Member(self._records[peer], state), since
+                yield Member(self._entries[peer], state), since
 
     def testimony(self, peer: str) -> Fate | None:
         """A member's fate in a form that others can verify; None if it is alive or revoked.
@@ -242,7 +242,7 @@ class Membership:
         # No further vote is needed if this peer has voted, or if enough voters are still live.
         if self.my_id in authors or sum(map(self.is_live, authors)) >= AGREEING:
             return fate
-        incarnation = self._records[peer].incarnation
+        incarnation = self._entries[peer].incarnation
         signed = self._testimonies.get(peer)
         if signed is None or signed.incarnation != incarnation:
             # `False` here and in the vote means that this peer reports silence, not a refused dial.
@@ -255,12 +255,12 @@ class Membership:
 
     def holder(self, address: str) -> str | None:
         """The live member that announces this address, or None."""
-        return next((p for p in self.live_ids() if address in self._records[p].addresses), None)
+        return next((p for p in self.live_ids() if address in self._entries[p].addresses), None)
 
     def clients(self) -> set[str]:
         """The members whose records say that they are reached through this peer."""
         through_me = RELAYED + self.my_id
-        return {peer for peer, record in self._records.items() if through_me in record.addresses}
+        return {peer for peer, entry in self._entries.items() if through_me in entry.addresses}
 
     def differing(self, their_digests: Sequence[int]) -> list[int]:
         """Return the indices of the parts of the table for which another peer's digests differ from
@@ -271,66 +271,66 @@ class Membership:
     def parts(self, numbers: Iterable[int]) -> list[Member]:
         """The members in some parts of the table, in the order of the peer ids."""
         wanted = set(numbers)
-        peers = sorted(peer for peer in self._records if part_of(peer) in wanted)
-        return [Member(self._records[peer], self._state_of(peer)) for peer in peers]
+        peers = sorted(peer for peer in self._entries if part_of(peer) in wanted)
+        return [Member(self._entries[peer], self._state_of(peer)) for peer in peers]
 
     # Updates.
 
-    def would_learn(self, record: Record) -> bool:
+    def would_learn(self, entry: MemberEntry) -> bool:
         """Whether `merge` may change the table with this record. For a record of this peer itself,
         any difference from the current one counts."""
-        held = self._records.get(record.peer_id)
-        if record.peer_id in self._revocations:
+        held = self._entries.get(entry.peer_id)
+        if entry.peer_id in self._revocations:
             return False
-        if record.peer_id == self.my_id:
-            return held != record
-        return held is None or record.incarnation > held.incarnation or self._revives(held, record)
+        if entry.peer_id == self.my_id:
+            return held != entry
+        return held is None or entry.incarnation > held.incarnation or self._revives(held, entry)
 
-    def merge(self, record: Record, now: float) -> Change | None:
+    def merge(self, entry: MemberEntry, now: float) -> Change | None:
         """Merge a record into the table. Returns None if nothing changes."""
-        peer = record.peer_id
-        held = self._records.get(peer)
-        if held is record:
+        peer = entry.peer_id
+        held = self._entries.get(peer)
+        if held is entry:
             return None
         if peer in self._revocations:
             return None
         if peer == self.my_id:
-            return self._on_own_record(record, now)
+            return self._on_own_entry(entry, now)
         # Another member's record must be newer than the stored record (`held`). The exception is a
         # record that replaces an absent member's expired certificate.
-        is_revived = held is not None and self._revives(held, record)
-        if held is not None and record.incarnation <= held.incarnation and not is_revived:
+        is_revived = held is not None and self._revives(held, entry)
+        if held is not None and entry.incarnation <= held.incarnation and not is_revived:
             return None
-        if record.incarnation > MAX_HEARD_INCARNATION:
+        if entry.incarnation > MAX_HEARD_INCARNATION:
             return None
         # An old record of a former member brings it back only as dead or left, which is no news.
-        if held is None and self._reinstate(record, now):
+        if held is None and self._reinstate(entry, now):
             return None
         # Store the record. The digest covers live members only: take the old record out here, and
         # put the new record in below.
         before = None if held is None else self._state_of(peer)
         if held is not None and peer not in self._not_live_since:
             self._toggle_in_digest(held)
-        self._writable_records()[peer] = record
-        if is_relay(record.chain):
+        self._writable_entries()[peer] = entry
+        if is_relay(entry.chain):
             self.relays.add(peer)
         else:
             self.relays.discard(peer)
         fate = self._fates.get(peer)
         # A record that is newer than the member's fate refutes that fate: the member is alive.
-        if fate is not None and (fate.incarnation < record.incarnation or is_revived):
+        if fate is not None and (fate.incarnation < entry.incarnation or is_revived):
             del self._fates[peer]
             self._not_live_since.pop(peer, None)
         if peer not in self._not_live_since:
-            self._toggle_in_digest(record)
-        return Change(record, self._state_of(peer), before)
+            self._toggle_in_digest(entry)
+        return Change(entry, self._state_of(peer), before)
 
     def judge(self, fate: Fate, now: float) -> Change | None:
         """Apply a fate to the table. Returns None if it is not new or the member is unknown."""
         peer = fate.peer_id
-        record = self._records.get(peer)
+        entry = self._entries.get(peer)
         # A fate with a lower incarnation than the member's record has been refuted already.
-        if record is None or not record.incarnation <= fate.incarnation < MAX_HEARD_INCARNATION:
+        if entry is None or not entry.incarnation <= fate.incarnation < MAX_HEARD_INCARNATION:
             return None
         if fate.state is State.REVOKED or peer in self._revocations:
             return None  # only `revoke` changes the state of a revoked member
@@ -345,12 +345,12 @@ class Membership:
         self.version += 1
         before = State.ALIVE if held is None else held.state
         if not fate.is_live:
-            self._mark_not_live(record, now)
+            self._mark_not_live(entry, now)
         # A suspicion of a later incarnation shows that the member has returned.
         elif peer in self._not_live_since:
             del self._not_live_since[peer]
-            self._toggle_in_digest(record)
-        return Change(record, fate.state, before)
+            self._toggle_in_digest(entry)
+        return Change(entry, fate.state, before)
 
     def acquit(self, peer: str) -> Change | None:
         """Make a suspect or dead member alive again; None if it is neither."""
@@ -359,28 +359,28 @@ class Membership:
             return None
         del self._fates[peer]
         self.version += 1
-        record = self._records[peer]
+        entry = self._entries[peer]
         was_dead = self._not_live_since.pop(peer, None) is not None
         if was_dead:
-            self._toggle_in_digest(record)
-        return Change(record, State.ALIVE, held.state)
+            self._toggle_in_digest(entry)
+        return Change(entry, State.ALIVE, held.state)
 
     def judge_many(self, fates: Iterable[Fate], now: float) -> list[Change]:
         """Apply many fates like `judge`. A fast path handles the death of a member that was alive
         until now, because thousands of such fates arrive when half of a network fails.
         """
-        records = self._records
+        entries = self._entries
         stored_fates = self._fates
         not_live_since = self._not_live_since
         changes = []
         for fate in fates:
             peer = fate.peer_id
-            record = records.get(peer)
+            entry = entries.get(peer)
             # The fast path: another member, which has no fate yet and is not revoked, has died in
             # its current incarnation.
             if (
-                record is not None
-                and record.incarnation == fate.incarnation
+                entry is not None
+                and entry.incarnation == fate.incarnation
                 and fate.state is State.DEAD
                 and peer not in stored_fates
                 and peer != self.my_id
@@ -389,8 +389,8 @@ class Membership:
                 stored_fates[peer] = fate
                 not_live_since[peer] = now
                 self.version += 1
-                self._toggle_in_digest(record)
-                changes.append(Change(record, State.DEAD, State.ALIVE))
+                self._toggle_in_digest(entry)
+                changes.append(Change(entry, State.DEAD, State.ALIVE))
             elif (change := self.judge(fate, now)) is not None:
                 changes.append(change)
         return changes
@@ -408,11 +408,11 @@ class Membership:
         for toggled in (held, revocation):
             if toggled is not None:
                 self._digests.toggle_revocation(toggled)
-        records = [self._records[peer] for peer in excluded if peer in self._records]
+        entries = [self._entries[peer] for peer in excluded if peer in self._entries]
         return [
-            self._expel(record, now)
-            for record in records
-            if self._state_of(record.peer_id) is not State.REVOKED
+            self._expel(entry, now)
+            for entry in entries
+            if self._state_of(entry.peer_id) is not State.REVOKED
         ]
 
     def expire(self, unix_s: float) -> None:
@@ -425,20 +425,20 @@ class Membership:
         if not self.has_expired(self.me) and self.former.end(unix_s):
             self.version += 1
 
-    def _expel(self, record: Record, now: float) -> Change:
+    def _expel(self, entry: MemberEntry, now: float) -> Change:
         """Give a member the state "revoked"."""
-        peer = record.peer_id
+        peer = entry.peer_id
         before = self._state_of(peer)
-        self._fates[peer] = Fate(peer, record.incarnation, State.REVOKED)
-        self._mark_not_live(record, now)
-        return Change(record, State.REVOKED, before)
+        self._fates[peer] = Fate(peer, entry.incarnation, State.REVOKED)
+        self._mark_not_live(entry, now)
+        return Change(entry, State.REVOKED, before)
 
-    def _mark_not_live(self, record: Record, now: float) -> None:
+    def _mark_not_live(self, entry: MemberEntry, now: float) -> None:
         """Count a member as not live from `now` on, and take it out of the digest if it was in."""
-        was_live = self._not_live_since.pop(record.peer_id, None) is None
+        was_live = self._not_live_since.pop(entry.peer_id, None) is None
         if was_live:
-            self._toggle_in_digest(record)
-        self._not_live_since[record.peer_id] = now  # inserted last: `forget` relies on this order
+            self._toggle_in_digest(entry)
+        self._not_live_since[entry.peer_id] = now  # inserted last: `forget` relies on this order
 
     def update_me(self, **changes: Any) -> Change:
         """Change this peer's own record, and raise its incarnation by one."""
@@ -465,7 +465,7 @@ class Membership:
                 old.append(peer)
         for peer in old:
             state = self._fates.pop(peer).state
-            member = Member(self._writable_records().pop(peer), state)
+            member = Member(self._writable_entries().pop(peer), state)
             since = self._not_live_since.pop(peer)
             if state is not State.REVOKED:
                 self.former.add(member, since)
@@ -478,58 +478,58 @@ class Membership:
         """Whether a member is a relay that is not revoked and whose certificate has not expired."""
         if peer not in self.relays or peer in self._revocations:
             return False
-        return not self.has_expired(self._records[peer])
+        return not self.has_expired(self._entries[peer])
 
     def _state_of(self, peer: str) -> State:
         fate = self._fates.get(peer)
         return State.ALIVE if fate is None else fate.state
 
-    def _reinstate(self, record: Record, now: float) -> bool:
+    def _reinstate(self, entry: MemberEntry, now: float) -> bool:
         """Handle a record that may belong to a former member. If it is no newer than the stored
         record, put the member back into the table as dead or left, and return True.
         """
-        former = self.former.pop(record.peer_id)
+        former = self.former.pop(entry.peer_id)
         if former is None:
             return False
-        held = former.member.record
-        if held.incarnation < record.incarnation or self._is_renewed(held, record):
+        held = former.member.entry
+        if held.incarnation < entry.incarnation or self._is_renewed(held, entry):
             return False
-        self._writable_records()[held.peer_id] = held
+        self._writable_entries()[held.peer_id] = held
         self._fates[held.peer_id] = Fate(held.peer_id, held.incarnation, former.member.state)
         self._not_live_since[held.peer_id] = now
         if is_relay(held.chain):
             self.relays.add(held.peer_id)
         return True
 
-    def _revives(self, held: Record, record: Record) -> bool:
-        """Whether `record` brings back an absent member whose `held` certificate has expired."""
-        return held.peer_id in self._not_live_since and self._is_renewed(held, record)
+    def _revives(self, held: MemberEntry, entry: MemberEntry) -> bool:
+        """Whether `entry` brings back an absent member whose `held` certificate has expired."""
+        return held.peer_id in self._not_live_since and self._is_renewed(held, entry)
 
-    def _is_renewed(self, held: Record, record: Record) -> bool:
-        """Check whether `record` has a valid certificate in place of the expired certificate in
+    def _is_renewed(self, held: MemberEntry, entry: MemberEntry) -> bool:
+        """Check whether `entry` has a valid certificate in place of the expired certificate in
         `held`.
         """
-        if held.chain == record.chain or not self.has_expired(held):
+        if held.chain == entry.chain or not self.has_expired(held):
             return False
         try:
-            return not self.has_expired(record)
+            return not self.has_expired(entry)
         except BadCertificate:  # a record that is not verified yet
             return False
 
-    def _on_own_record(self, record: Record, now: float) -> Change | None:
+    def _on_own_entry(self, entry: MemberEntry, now: float) -> Change | None:
         """Handle a record of this peer itself that another peer has sent. It is never stored.
 
         A different record comes from before a restart, or from a second process with the same key.
         Unless its incarnation is lower, this peer refutes it.
         """
         current = self.me
-        if record == current or record.incarnation < current.incarnation or self.has_left:
+        if entry == current or entry.incarnation < current.incarnation or self.has_left:
             return None
         # Two processes with one key would refute each other endlessly, so `duplicate` limits the
         # rate. Normal changes never add as much as LEAP, so a record that outbids this refutation
         # proves that a second process runs.
-        is_due = self.duplicate.hear(record, now)
-        return self._refute(record.incarnation, by=LEAP) if is_due else None
+        is_due = self.duplicate.hear(entry, now)
+        return self._refute(entry.incarnation, by=LEAP) if is_due else None
 
     def _refute(self, incarnation: int, *, by: int = 1) -> Change | None:
         """Refute: take an incarnation above that of a suspicion, or of a record from before a
@@ -542,24 +542,24 @@ class Membership:
         """Sign and store a new record of this peer, with this incarnation and changed fields."""
         self._toggle_in_digest(self.me)
         changed = msgspec.structs.replace(self.me, incarnation=incarnation, **changes)
-        me = self._signer.record(changed)
-        self._writable_records()[self.my_id] = me
+        me = self._signer.entry(changed)
+        self._writable_entries()[self.my_id] = me
         self._toggle_in_digest(me)
         return Change(me, State.ALIVE, State.ALIVE)
 
-    def _writable_records(self) -> dict[str, Record]:
+    def _writable_entries(self) -> dict[str, MemberEntry]:
         """Return the records for a change, and count that change in `version`. The records are
         copied first if a fork shares them.
         """
         self.version += 1
         if self._shared:
-            self._records = dict(self._records)
+            self._entries = dict(self._entries)
             self._shared = False
-        return self._records
+        return self._entries
 
-    def _toggle_in_digest(self, record: Record) -> None:
+    def _toggle_in_digest(self, entry: MemberEntry) -> None:
         """Add a record to the digests, or remove it if they contain it. The digests combine hashes
         by XOR, so the same call does both. Call it whenever a member becomes live or stops being
         live, and for both the old and the new record of a live member.
         """
-        self._digests.toggle(record.peer_id, record.incarnation)
+        self._digests.toggle(entry.peer_id, entry.incarnation)

@@ -10,7 +10,7 @@ Terms:
 - a *revocation* excludes a member for good.
 
 `table` is this peer's table of members. `signer` checks signatures and certificates. Each of the
-functions `_records`, `_fates`, `_accusations` and `_revocations` filters one kind of item.
+functions `_entries`, `_fates`, `_accusations` and `_revocations` filters one kind of item.
 
 Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
@@ -38,8 +38,8 @@ from overlay.identity.certificates import BadCertificate, read_chain
 from overlay.identity.ids import short
 from overlay.membership.signatures import Forged, Signer
 from overlay.membership.table import Membership
+from overlay.wire.entries import Fate, MemberEntry, State, Vote
 from overlay.wire.messages import Accusation, LinkMessage, News, Revoked, SyncPage
-from overlay.wire.records import Fate, Record, State, Vote
 from overlay.wire.revocation import Revocation
 
 
@@ -58,25 +58,25 @@ def believed(
         # Recent changes, spread by gossip. The records are verified first, because the fates and
         # accusations of the same message may refer to them.
         case News():
-            records = _records(message.records, signer, table)
-            known = _Known(table, records)
+            entries = _entries(message.records, signer, table)
+            known = _Known(table, entries)
             # `is_news` knows only the table, so it cannot judge an accusation against a member
             # whose record arrives with this message. Such an accusation is kept.
             news = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
             return msgspec.structs.replace(
                 message,
-                records=records,
+                entries=entries,
                 fates=_fates(message.fates, signer, known),
                 accusations=_accusations(news, signer, known),
             )
         # A part of the neighbour's table, sent to repair differences between the two tables.
         case SyncPage():
-            records = _records(message.records, signer, table)
-            fates = _fates(message.fates, signer, _Known(table, records))
+            entries = _entries(message.records, signer, table)
+            fates = _fates(message.fates, signer, _Known(table, entries))
             # Keep old records of members that are gone here, unchecked. They cannot change the
             # table, but show that the neighbour may still count these members as live.
-            disputed = tuple(record for record in message.records if _is_disputed(record, table))
-            return msgspec.structs.replace(message, records=records + disputed, fates=fates)
+            disputed = tuple(entry for entry in message.records if _is_disputed(entry, table))
+            return msgspec.structs.replace(message, entries=entries + disputed, fates=fates)
         case Revoked():
             return Revoked(_revocations(message.revocations, signer, table))
         case _:
@@ -88,11 +88,11 @@ class _Known:
     table.
     """
 
-    def __init__(self, table: Membership, records: Iterable[Record]) -> None:
+    def __init__(self, table: Membership, entries: Iterable[MemberEntry]) -> None:
         self.table = table
-        self._new = {record.peer_id: record for record in records}
+        self._new = {entry.peer_id: entry for entry in entries}
 
-    def get(self, peer: str) -> Record | None:
+    def get(self, peer: str) -> MemberEntry | None:
         return self._new.get(peer) or self.table.get(peer)
 
     def is_new(self, peer: str) -> bool:
@@ -100,38 +100,40 @@ class _Known:
         return peer in self._new
 
 
-def _records(records: tuple[Record, ...], signer: Signer, table: Membership) -> tuple[Record, ...]:
+def _entries(
+    entries: tuple[MemberEntry, ...], signer: Signer, table: Membership
+) -> tuple[MemberEntry, ...]:
     """Return the records that would change the table and have a valid signature and certificate.
     Records of unknown members with a revoked issuer are dropped. Raises Forged.
     """
     try:
         return tuple(
-            record
-            for record in records
+            entry
+            for entry in entries
             # The cheap test comes first. `signer.knows` then verifies the signature, and is False
             # if the certificate is not valid now.
-            if table.would_learn(record)
-            and signer.knows(record)
-            and not _has_revoked_issuer(record, table)
+            if table.would_learn(entry)
+            and signer.knows(entry)
+            and not _has_revoked_issuer(entry, table)
         )
     except BadCertificate as error:
         raise Forged(f"a member entry without a valid certificate: {error}") from None
 
 
-def _is_disputed(record: Record, table: Membership) -> bool:
+def _is_disputed(entry: MemberEntry, table: Membership) -> bool:
     """Check whether the record is not new, and its member is dead or has left in this peer's
     table.
     """
-    return table.state(record.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(record)
+    return table.state(entry.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(entry)
 
 
-def _has_revoked_issuer(record: Record, table: Membership) -> bool:
+def _has_revoked_issuer(entry: MemberEntry, table: Membership) -> bool:
     """Whether the record belongs to an unknown member whose *issuer*, the member that signed its
     certificate, has been revoked. Known members stay, but a revoked issuer must not add new ones.
     """
-    if not record.chain or not table.revocations or table.get(record.peer_id) is not None:
+    if not entry.chain or not table.revocations or table.get(entry.peer_id) is not None:
         return False
-    return table.revocations.against(read_chain(record.chain), known=False) is not None
+    return table.revocations.against(read_chain(entry.chain), known=False) is not None
 
 
 def _fates(fates: tuple[Fate, ...], signer: Signer, known: _Known) -> tuple[Fate, ...]:
@@ -148,20 +150,20 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
     # A revocation must come as a signed `Revocation`, and never as a fate.
     if fate.state is State.REVOKED:
         raise Forged("a revocation without a signature")
-    record = known.get(fate.peer_id)
+    entry = known.get(fate.peer_id)
     # The member has refuted this fate since, with a higher incarnation.
-    if record is not None and fate.incarnation < record.incarnation:
+    if entry is not None and fate.incarnation < entry.incarnation:
         return None
     # A member that leaves signs that itself, so this fate needs no votes.
     if fate.state is State.LEFT:
-        if record is None:
+        if entry is None:
             return None
-        if not signer.has_left(record, fate):
+        if not signer.has_left(entry, fate):
             raise Forged(f"a goodbye that {short(fate.peer_id)} did not sign")
         return fate
     # The fate says suspect or dead. Drop it if the member is unknown, or if the fate's incarnation
     # is ahead of the member's, which no honest peer sends. Otherwise keep it, with its valid votes.
-    if record is None or fate.incarnation > record.incarnation:
+    if entry is None or fate.incarnation > entry.incarnation:
         return None
     votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))
     return Fate(fate.peer_id, fate.incarnation, fate.state, votes)
@@ -186,9 +188,9 @@ def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> b
     Returns False if either member is unknown, or if the vote is about another incarnation than the
     subject's current one. Raises Forged if the observer has not signed the vote.
     """
-    record = known.get(subject)
+    entry = known.get(subject)
     observer = known.get(vote.observer)
-    if record is None or observer is None or vote.incarnation != record.incarnation:
+    if entry is None or observer is None or vote.incarnation != entry.incarnation:
         return False
     if not signer.vouches(subject, vote, observer):
         raise Forged(f"an accusation that {short(vote.observer)} did not sign")

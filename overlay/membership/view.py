@@ -26,7 +26,7 @@ from overlay.membership.former import Absent
 from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.table import Change, Membership
 from overlay.timing import Profile
-from overlay.wire.records import Fate, Member, Record, State
+from overlay.wire.entries import Fate, Member, MemberEntry, State
 from overlay.wire.revocation import Revocation
 
 Listener = Callable[[list[Change], float], None]
@@ -66,31 +66,31 @@ class Knowledge:
         for member in members:
             if member.state is State.REVOKED:
                 continue
-            record = member.record
+            entry = member.entry
             state = member.state
-            self.table.former.pop(record.peer_id)  # or `merge` would bring it back as absent
-            gone = Fate(record.peer_id, record.incarnation, state) if not member.is_live else None
-            self.recall(record, gone, now)
+            self.table.former.pop(entry.peer_id)  # or `merge` would bring it back as absent
+            gone = Fate(entry.peer_id, entry.incarnation, state) if not member.is_live else None
+            self.recall(entry, gone, now)
 
     def remember_former(self, former: Iterable[Absent], now: float) -> None:
         """Load the former members that were stored before a restart."""
         # The table keeps its former members in order, the longest absence first.
         for member, absent_s in sorted(former, key=lambda absent: -absent.absent_s):
-            if self.table.get(member.record.peer_id) is None:
+            if self.table.get(member.entry.peer_id) is None:
                 self.table.former.add(member, now - absent_s)
 
-    def recall(self, record: Record, gone: Fate | None, now: float) -> None:
+    def recall(self, entry: MemberEntry, gone: Fate | None, now: float) -> None:
         """Store one member without forwarding it. `gone` is its fate if it is dead or has left."""
-        changes = [self.table.merge(record, now)]
+        changes = [self.table.merge(entry, now)]
         if gone is not None:
             changes.append(self.table.judge(gone, now))
         self.graph.follow([change for change in changes if change is not None])
 
-    def learn(self, record: Record, source: str, now: float) -> None:
+    def learn(self, entry: MemberEntry, source: str, now: float) -> None:
         """Merge a member's record. `source` is the neighbour that sent it ('' if none did)."""
-        change = self.table.merge(record, now)
+        change = self.table.merge(entry, now)
         if change is not None:
-            self._spread_record(change, source, now)
+            self._spread_entry(change, source, now)
 
     def judge(self, fates: Iterable[Fate], source: str, now: float, *, tell: bool = True) -> None:
         """Apply fates to the table. `source` is the neighbour that sent them, or ''. With
@@ -100,13 +100,13 @@ class Knowledge:
         me = self.table.my_id
         # The table answers a fate of this peer itself with a new record, so a change about this
         # peer is a refutation.
-        refutations = [change for change in changes if change.record.peer_id == me]
-        others = [c for c in changes if c.record.peer_id != me] if refutations else changes
+        refutations = [change for change in changes if change.entry.peer_id == me]
+        others = [c for c in changes if c.entry.peer_id != me] if refutations else changes
         if refutations:  # the last one has the highest incarnation, and replaces the others
             self._has_refuted = True
-            self._spread_record(refutations[-1], "", now)
+            self._spread_entry(refutations[-1], "", now)
         if tell:
-            self.outbox.add_fates([self.table.fates[c.record.peer_id] for c in others], source)
+            self.outbox.add_fates([self.table.fates[c.entry.peer_id] for c in others], source)
         self._follow(others, now)
 
     def acquit(self, peer: str, now: float) -> None:
@@ -122,7 +122,7 @@ class Knowledge:
 
     def describe_me(self, now: float, **changes: Any) -> None:
         """Change this peer's own record, and broadcast it."""
-        self._spread_record(self.table.update_me(**changes), "", now)
+        self._spread_entry(self.table.update_me(**changes), "", now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
         """Exclude a member. Returns the ids of the newly excluded members, or None if the
@@ -132,7 +132,7 @@ class Knowledge:
         changes = self.table.revoke(revocation, now)
         self.outbox.add_revocation(revocation, source)
         self._follow(changes, now)
-        excluded_peers = [change.record.peer_id for change in changes]
+        excluded_peers = [change.entry.peer_id for change in changes]
         if self.table.my_id in excluded_peers:
             self.report("network.revoked", self.table.my_id, reason=revocation.reason)
         return excluded_peers
@@ -149,15 +149,15 @@ class Knowledge:
 
     def report(self, kind: str, peer: str, **data: Any) -> None:
         """Report an event about a member to users and scripts."""
-        record = self.table.get(peer)
-        about = {"peer": peer, "name": record.name} if record is not None else {}
+        entry = self.table.get(peer)
+        about = {"peer": peer, "name": entry.name} if entry is not None else {}
         self.reports.append(Report(kind, {**about, **data}))
 
-    def _spread_record(self, change: Change, source: str, now: float) -> None:
+    def _spread_entry(self, change: Change, source: str, now: float) -> None:
         """Queue a changed record for the neighbours, and update the graphs."""
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
-        is_own = change.record.peer_id == self.table.my_id
-        self.outbox.add_record(change.record, "" if is_own else source)
+        is_own = change.entry.peer_id == self.table.my_id
+        self.outbox.add_entry(change.entry, "" if is_own else source)
         self._follow([change], now)
 
     def _follow(self, changes: list[Change], now: float) -> None:
@@ -165,21 +165,21 @@ class Knowledge:
         self.graph.follow(changes)
         self._listener(changes, now)
         for change in changes:
-            record, state, before = change
+            entry, state, before = change
             # `unchecked` marks an absence that was only copied from a neighbour's table. This
             # change supersedes that entry.
-            self.table.unchecked.discard(record.peer_id)
-            if state is before or record.peer_id == self.table.my_id:
+            self.table.unchecked.discard(entry.peer_id)
+            if state is before or entry.peer_id == self.table.my_id:
                 continue
             if before is None:
                 kind = "member.joined"
             elif state is State.ALIVE and change.appeared:
                 kind = "member.returned"
-            elif state is State.DEAD and self.table.has_expired(record):
+            elif state is State.DEAD and self.table.has_expired(entry):
                 kind = "member.expired"  # the member may still run, but needs a new certificate
             else:
                 kind = _KINDS[state]
-            self.reports.append(Report(kind, {"peer": record.peer_id, "name": record.name}))
+            self.reports.append(Report(kind, {"peer": entry.peer_id, "name": entry.name}))
 
 
 _KINDS = {

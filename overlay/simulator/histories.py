@@ -42,10 +42,10 @@ from overlay.simulator.latency import Conditions, parse_latency
 from overlay.simulator.network import SimulatedNetwork, Stored
 from overlay.simulator.observer import links_between
 from overlay.simulator.peer import Connection, PlaceholderSigner, SimulatedPeer
-from overlay.simulator.report import make_record
+from overlay.simulator.report import make_entry
 from overlay.timing import PROFILES
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import LinkMessage
-from overlay.wire.records import Record
 
 MAX_MEMBERS = 200
 MAX_SHORT_LIVED = 240
@@ -79,7 +79,7 @@ class Backup:
 
     incarnation: int
     stored: Stored
-    learnt: dict[str, Record]
+    learnt: dict[str, MemberEntry]
 
 
 def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -> Outcome:
@@ -138,19 +138,19 @@ class History:
             seed=seed,
             profile=PROFILES["lan"],
             conditions=Conditions(parse_latency("lan")),
-            network_id=make_record(seed, -1).peer_id,
+            network_id=make_entry(seed, -1).peer_id,
         )
         # The share of members that are hidden, which means that others cannot dial them.
         self._hidden_share = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
-        self._records: dict[int, Record] = {}  # as each member's owner has configured it
+        self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
         self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
         # Whether members keep their tickets' addresses as seeds, which they dial again later.
         # Otherwise they dial such an address only once, to join.
         self._has_seeds = rng.random() < 0.5
         # For each member, the newest record that it has seen of every other member.
-        self._learnt: dict[int, dict[str, Record]] = {}
+        self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
         for _ in range(self.size):
             self._join()
@@ -165,7 +165,7 @@ class History:
             *(self._cut, self._outage, self._outage, self._mend, self._churn, self._stop),
         ]
         for _ in range(self._rng.randint(1, 7)):
-            self._note_records()
+            self._note_entries()
             self._back_up()
             self.events.append(self._rng.choice(events)())
             self.network.run_for(self._log_uniform(0.1, 40.0))
@@ -175,14 +175,14 @@ class History:
         """Return the groups of running members that must become one overlay each."""
         import networkx as nx
 
-        self._note_records()
+        self._note_entries()
         network = self.network
         # Start from the existing links. Add an edge wherever a member knows an address at which
         # another running member can be dialled.
         graph = links_between(self.network.up())
         for peer in network.up():
-            records = self._learnt[peer.number].values()
-            addresses = [address for record in records for address in record.own_addresses]
+            entries = self._learnt[peer.number].values()
+            addresses = [address for entry in entries for address in entry.own_addresses]
             for address in (*addresses, *self._seeds[peer.number]):
                 other = network.listener(address)
                 if other is not None and other.is_up and other.id not in network.hidden:
@@ -237,7 +237,7 @@ class History:
         """Cut the network, and let hours or days pass. The cut stays until `_mend`."""
         cut = self._cut()
         self.network.run_for(self._log_uniform(20.0, 120.0))
-        self._note_records()
+        self._note_entries()
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
         for _ in range(3):
             self.network.skip(outage_s / 3)
@@ -276,25 +276,25 @@ class History:
         """Start a new member with a ticket of a running one. Returns its number, or None if no
         running member can be dialled."""
         network = self.network
-        number = len(self._records)
+        number = len(self._entries)
         dialable = [peer.address for peer in network.up() if peer.id not in network.hidden]
         is_first = number == 0
         if not is_first and not dialable:
             return None
-        record = make_record(self._seed, number)
+        entry = make_entry(self._seed, number)
         # The first members are the relays. Member 0 is never hidden, so that others can join.
         if number < self._relay_count:
-            record = replace(record, learner=False, chain=_relay_chain())
+            entry = replace(entry, learner=False, chain=_relay_chain())
         elif not is_first and self._rng.random() < self._hidden_share:
             self._hidden.add(number)
-            network.hidden.add(record.peer_id)
+            network.hidden.add(entry.peer_id)
             # Half of the hidden members do not listen at all. The others are behind a router.
             if self._rng.random() < 0.5:
-                record = replace(record, addresses=(NOWHERE,))
-        self._records[number] = record
+                entry = replace(entry, addresses=(NOWHERE,))
+        self._entries[number] = entry
         ticket = () if is_first else (self._rng.choice(dialable),)
         self._seeds[number] = ticket if self._has_seeds else ()
-        peer = network.start(number, record, self._seeds[number])
+        peer = network.start(number, entry, self._seeds[number])
         if ticket and not self._has_seeds:
             network.perform(peer, [Dial(ticket[0], ticket, network.profile.dial_timeout_s)])
         return number
@@ -309,25 +309,25 @@ class History:
 
     def _start_again(self, number: int, incarnation: int, stored: Stored) -> None:
         """Restart a member with a stored table and the next incarnation. Its address may change."""
-        record = self._records[number]
+        entry = self._entries[number]
         if number not in self._hidden:
-            self.network.hidden.discard(record.peer_id)  # `_crash` may have hidden it
+            self.network.hidden.discard(entry.peer_id)  # `_crash` may have hidden it
             if self._rng.random() < 0.3:
-                record = self._move(number)
-        record = replace(record, incarnation=incarnation + 1)
-        self.network.start(number, record, self._seeds[number], stored=stored)
+                entry = self._move(number)
+        entry = replace(entry, incarnation=incarnation + 1)
+        self.network.start(number, entry, self._seeds[number], stored=stored)
 
-    def _move(self, number: int) -> Record:
+    def _move(self, number: int) -> MemberEntry:
         """Give a member a new address, or swap it with that of a member that does not run."""
-        record = self._records[number]
+        entry = self._entries[number]
         addresses: tuple[str, ...] = (f"wss://moved{len(self.events)}.{number}:7400",)
-        free = [n for n in self._records if n not in self._hidden and n not in self._running()]
+        free = [n for n in self._entries if n not in self._hidden and n not in self._running()]
         if self._rng.random() < 0.3:
             other = self._rng.choice(free)
-            addresses = self._records[other].addresses
-            self._records[other] = replace(self._records[other], addresses=record.addresses)
-        self._records[number] = replace(record, addresses=addresses)
-        return self._records[number]
+            addresses = self._entries[other].addresses
+            self._entries[other] = replace(self._entries[other], addresses=entry.addresses)
+        self._entries[number] = replace(entry, addresses=addresses)
+        return self._entries[number]
 
     def _back_up(self) -> None:
         """Take a backup of some members. A member keeps its first backup."""
@@ -337,12 +337,12 @@ class History:
             learnt = dict(self._learnt[number])
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
-    def _note_records(self) -> None:
+    def _note_entries(self) -> None:
         """Add the records in each member's table to the history's list of what it has learnt."""
         for number, peer in self.network.peers.items():
             if peer.running or number < self.size:  # short-lived members do not start again
                 learnt = self._learnt.setdefault(number, {})
-                learnt |= {record.peer_id: record for record in peer.machine.table.records()}
+                learnt |= {entry.peer_id: entry for entry in peer.machine.table.entries()}
 
     def _running(self) -> list[int]:
         return [number for number, peer in self.network.peers.items() if peer.running]

@@ -51,8 +51,8 @@ from overlay.simulator.peer import Connection, PlaceholderSigner, SimulatedPeer
 from overlay.timing import Profile
 from overlay.topology.rings import Rings
 from overlay.wire.codec import size_of
+from overlay.wire.entries import Member, MemberEntry
 from overlay.wire.messages import LinkMessage
-from overlay.wire.records import Member, Record
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +67,7 @@ class Stored:
     @classmethod
     def of(cls, table: Membership, now: float) -> Stored:
         """Take from a table what a daemon would store at the time `now`."""
-        others = tuple(m for m in table.members() if m.record.peer_id != table.my_id)
+        others = tuple(m for m in table.members() if m.entry.peer_id != table.my_id)
         return cls(others, tuple(Absent(f.member, now - f.since) for f in table.former))
 
 
@@ -103,7 +103,7 @@ class SimulatedNetwork(Timeline):
     def start(
         self,
         number: int,
-        record: Record,
+        entry: MemberEntry,
         seeds: Iterable[str] = (),
         *,
         has_network: bool = True,
@@ -114,38 +114,38 @@ class SimulatedNetwork(Timeline):
         `has_network` says whether the peer knows the network's id already. `stored` is what the
         peer has kept from an earlier run.
         """
-        peer = self._create(number, record, self.network_id if has_network else "", None, None)
+        peer = self._create(number, entry, self.network_id if has_network else "", None, None)
         if stored is not None:
             peer.machine.remember(stored.members, self.now, former=stored.former)
         self.handle(peer, Join(tuple(seeds)))
         return peer
 
-    def settle(self, records: Sequence[Record]) -> None:
+    def settle(self, entries: Sequence[MemberEntry]) -> None:
         """Start these peers in a steady state: all tables are equal, and all links open within one
         heartbeat interval.
 
         The table and the *rings*, the circular orders of all peers that determine their neighbours,
         are built only once. Each peer gets a *fork*, a copy that shares memory until it changes.
         """
-        table = Membership(records[0])
-        for record in records[1:]:
-            table.merge(record, self.now)
+        table = Membership(entries[0])
+        for entry in entries[1:]:
+            table.merge(entry, self.now)
         rings: Rings | None = None  # only the first peer computes the rings; the others fork them
-        for number, record in enumerate(records):
-            peer = self._create(number, record, self.network_id, table.fork(record.peer_id), rings)
+        for number, entry in enumerate(entries):
+            peer = self._create(number, entry, self.network_id, table.fork(entry.peer_id), rings)
             rings = rings or peer.machine.graph.rings
         for peer in self.peers.values():
             self.later(self._rng.uniform(0, self.profile.heartbeat_s), self._open_links, peer)
 
     def _open_links(self, peer: SimulatedPeer) -> None:
         """Give a peer of `settle` its links to all neighbours, without dials or handshakes."""
-        own_record = peer.machine.table.me
+        own_entry = peer.machine.table.me
         for other_id in sorted(peer.machine.graph.wanted):
             other = self._by_id[other_id]
-            record = other.machine.table.me
+            entry = other.machine.table.me
             # A member announces relays if it cannot be dialled. The link needs a relay only if that
             # holds for both ends.
-            relay = record.relays[0] if own_record.relays and record.relays else ""
+            relay = entry.relays[0] if own_entry.relays and entry.relays else ""
             # The end that comes first creates the connection for both.
             connection = other.connections.get(peer.id) or Connection(
                 dialler=min(peer.id, other_id), since=self.now, relay=relay
@@ -155,12 +155,12 @@ class SimulatedNetwork(Timeline):
             # dialled the other end successfully, if that is possible. A `target` in LinkUp tells
             # the machine that it has dialled. On a direct link, it has one if the other end can be
             # dialled. On a relayed link, only the connection's `dialler` has one.
-            is_dialled = connection.dialler == peer.id if relay else not record.relays
+            is_dialled = connection.dialler == peer.id if relay else not entry.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
-            event = LinkUp(record, digest, target, other.instance, connection.way, relays=True)
+            event = LinkUp(entry, digest, target, other.instance, connection.way, relays=True)
             effects = peer.machine.handle(event, self.now)
-            if not own_record.relays:
+            if not own_entry.relays:
                 peer.machine.reach.arrived(other_id)  # as if the other end had dialled this peer
             # The peer's other links open in this same loop, so its dials for them are dropped.
             self.perform(peer, [effect for effect in effects if type(effect) is not Dial])
@@ -266,7 +266,7 @@ class SimulatedNetwork(Timeline):
     def _create(
         self,
         number: int,
-        record: Record,
+        entry: MemberEntry,
         network_id: str,
         table: Membership | None,
         rings: Rings | None,
@@ -275,19 +275,19 @@ class SimulatedNetwork(Timeline):
         `table` and `rings` are given only for a peer that starts in a steady state.
         """
         machine = OverlayMachine(
-            record,
+            entry,
             network_id=network_id,
             profile=self.profile,
-            rng=random.Random(f"{self.seed}/{record.peer_id}/{record.incarnation}"),
+            rng=random.Random(f"{self.seed}/{entry.peer_id}/{entry.incarnation}"),
             now=self.now,
-            signer=PlaceholderSigner(record.peer_id),
+            signer=PlaceholderSigner(entry.peer_id),
             table=table,
             rings=rings.fork() if rings is not None else None,
         )
-        address = record.addresses[0] if record.addresses else ""
+        address = entry.addresses[0] if entry.addresses else ""
         # The instance identifies one run of a process. Each restart has a new incarnation.
-        instance = record.incarnation.to_bytes(16)
-        peer = SimulatedPeer(number, record.peer_id, address, machine, instance)
+        instance = entry.incarnation.to_bytes(16)
+        peer = SimulatedPeer(number, entry.peer_id, address, machine, instance)
         self.peers[number] = self._by_id[peer.id] = peer
         if address:
             self._by_address[address] = peer

@@ -17,8 +17,8 @@ from overlay.identity.ids import SIGNATURE_BYTES
 from overlay.machine.machine import OverlayMachine
 from overlay.membership.signatures import NoSigner
 from overlay.simulator.clock import Action
+from overlay.wire.entries import Vote
 from overlay.wire.messages import LinkMessage
-from overlay.wire.records import Vote
 
 # Simulated peers do not sign, but their signatures have the same size as in a real network.
 SIGNATURE = bytes(SIGNATURE_BYTES)

@@ -27,7 +27,7 @@ from overlay.simulator.peer import SIGNATURE
 from overlay.simulator.scenarios import AFTERMATH_S, SCENARIOS, Options, Run
 from overlay.timing import PROFILES
 from overlay.topology.mixing_matrix import analyse
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 # How long the steady state is measured before the scenario starts.
 QUIET_S = 10.0
@@ -62,8 +62,8 @@ def simulate(settings: Settings) -> dict[str, Any]:
         conditions=Conditions(parse_latency(settings.latency), settings.loss),
         network_id=_id_of(settings.seed, "network"),
     )
-    records = [make_record(settings.seed, number) for number in range(settings.peers)]
-    network.settle(_hide(records, settings, network.hidden))
+    entries = [make_entry(settings.seed, number) for number in range(settings.peers)]
+    network.settle(_hide(entries, settings, network.hidden))
     network.run_for(PROFILES[settings.profile].heartbeat_s)  # until every link is up
     messages = network.messages
     size = network.bytes
@@ -79,7 +79,7 @@ def simulate(settings: Settings) -> dict[str, Any]:
         network,
         settings.options,
         Random(f"stage {settings.seed}"),
-        lambda number: make_record(settings.seed, number),
+        lambda number: make_entry(settings.seed, number),
     )
     measurements = SCENARIOS[settings.scenario](run)
     took = network.now - began
@@ -170,18 +170,18 @@ def _round(value: Any) -> Any:
     return round(value, 6) if isinstance(value, float) else value
 
 
-def _hide(records: list[Record], settings: Settings, hidden: set[str]) -> list[Record]:
+def _hide(entries: list[MemberEntry], settings: Settings, hidden: set[str]) -> list[MemberEntry]:
     """Hide a share of the peers, so that they cannot be dialled and announce relays. Add their ids
     to `hidden`, and return the new records."""
     rng = Random(f"hidden {settings.seed}")
-    count = min(round(settings.hidden * len(records)), len(records) - 1)
-    hidden |= {record.peer_id for record in rng.sample(records, count)}
-    public = [record.peer_id for record in records if record.peer_id not in hidden]
+    count = min(round(settings.hidden * len(entries)), len(entries) - 1)
+    hidden |= {entry.peer_id for entry in rng.sample(entries, count)}
+    public = [entry.peer_id for entry in entries if entry.peer_id not in hidden]
     return [
-        replace(record, addresses=record.addresses + _relays(rng, public))
-        if record.peer_id in hidden
-        else record
-        for record in records
+        replace(entry, addresses=entry.addresses + _relays(rng, public))
+        if entry.peer_id in hidden
+        else entry
+        for entry in entries
     ]
 
 
@@ -190,10 +190,10 @@ def _relays(rng: Random, public: list[str]) -> tuple[str, ...]:
     return tuple(RELAYED + peer for peer in rng.sample(public, min(RELAYS, len(public))))
 
 
-def make_record(seed: int, number: int) -> Record:
+def make_entry(seed: int, number: int) -> MemberEntry:
     """The record of a simulated member."""
     name = f"peer{number}"
-    return Record(
+    return MemberEntry(
         _id_of(seed, name), name, (f"wss://10.{number}:7400",), 1, True, -1, CHAIN, SIGNATURE
     )
 

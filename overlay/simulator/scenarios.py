@@ -26,7 +26,7 @@ from typing import Any
 
 from overlay.simulator.observer import ObservedNetwork, spread
 from overlay.simulator.peer import SimulatedPeer
-from overlay.wire.records import Record, State
+from overlay.wire.entries import MemberEntry, State
 
 CHECK_EVERY_S = 0.1
 # Long enough for every suspicion to be confirmed or refuted.
@@ -59,7 +59,7 @@ class Run:
     options: Options
     rng: Random
     # Makes the table entry of a new peer from its number.
-    make_record: Callable[[int], Record]
+    make_entry: Callable[[int], MemberEntry]
     measurements: Measurements = field(default_factory=dict)
 
     def choose_affected(self, *, only_dialable: bool = False) -> list[int]:
@@ -184,8 +184,8 @@ def churn(run: Run) -> Measurements:
         # Start the new peers that are due. Each joins through one random running peer.
         while next_join <= elapsed:
             through = rng.choice(network.up())
-            record = run.make_record(number)
-            peer = network.start(number, record, [through.address], has_network=False)
+            entry = run.make_entry(number)
+            peer = network.start(number, entry, [through.address], has_network=False)
             pending[peer.id] = network.now
             joined.append(peer.id)
             number += 1

@@ -32,7 +32,7 @@ from overlay.topology.rings import IsMember, Rings
 from overlay.topology.schedule import Schedule, from_edges
 from overlay.topology.schedule import graph as schedule_graph
 from overlay.topology.spanning_tree import spanning_tree
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -201,7 +201,7 @@ def make(
     choice: Choice,
     rings: Rings,
     is_member: IsMember,
-    record_of: Callable[[str], Record | None],
+    entry_of: Callable[[str], MemberEntry | None],
     *,
     seed: str,
 ) -> Topology:
@@ -210,7 +210,7 @@ def make(
     if choice.name == "expander":
         return Expander(rings, choice.rings, is_member)
     if choice.name == "static":
-        return Scheduled(rings, is_member, lambda members: _static(choice, members, record_of))
+        return Scheduled(rings, is_member, lambda members: _static(choice, members, entry_of))
     if (own := choice.own) is not None:
         return Scheduled(
             rings, is_member, lambda members: own_schedule(own, len(members), choice.name)
@@ -281,15 +281,15 @@ def graph(choice: Choice, count: int, number: int, *, seed: str = "") -> nx.Grap
 
 
 def _static(
-    choice: Choice, members: Sequence[str], record_of: Callable[[str], Record | None]
+    choice: Choice, members: Sequence[str], entry_of: Callable[[str], MemberEntry | None]
 ) -> Schedule:
     """Build the schedule of the user's list of edges, without the edges of absent members."""
     positions = {peer: position for position, peer in enumerate(members)}
     # An edge may name a member by its id or by its name. An id has priority over an equal name.
     for peer in members:
-        record = record_of(peer)
-        if record is not None:
-            positions.setdefault(record.name, positions[peer])
+        entry = entry_of(peer)
+        if entry is not None:
+            positions.setdefault(entry.name, positions[peer])
     edges: list[tuple[int, int, float | None, bool]] = []
     totals: dict[int, float] = {}  # the sum of weights by receiver
     known: set[tuple[int, int]] = set()  # (receiver, sender)

@@ -23,7 +23,7 @@ from typing import Annotated
 
 from overlay.identity.ids import is_id
 from overlay.wire.codec import Codec, Packed, Text, since
-from overlay.wire.records import Fate, Record, Vote, check_word
+from overlay.wire.entries import Fate, MemberEntry, Vote, check_word
 from overlay.wire.revocation import Revocation
 
 PROTOCOL_VERSION = 23
@@ -86,7 +86,7 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     # The network's id; '' for a peer that has no network yet.
     network: str
     # The sender's own record.
-    record: Record
+    record: MemberEntry
     # Changes with every start of the sender's process.
     instance: bytes
     # Identifies this pair of websockets; see DataHello.
@@ -114,7 +114,7 @@ class Welcome(Packed, frozen=True, tag="welcome", forbid_unknown_fields=False):
     """
 
     network: str
-    record: Record
+    record: MemberEntry
     instance: bytes
     digest: int
     relays: bool = False
@@ -180,7 +180,7 @@ class News(Packed, frozen=True, tag="news"):
     it passes them on. Records are applied before fates.
     """
 
-    records: tuple[Record, ...]
+    records: tuple[MemberEntry, ...]
     fates: tuple[Fate, ...]
     accusations: tuple[Accusation, ...]
 
@@ -202,7 +202,7 @@ class SyncPage(Packed, frozen=True, tag="sync"):
     """The sender's entries in the parts of the table that differ. They may be old, so the receiver
     first treats a death in them as a suspicion."""
 
-    records: tuple[Record, ...]
+    records: tuple[MemberEntry, ...]
     fates: tuple[Fate, ...]
 
 

@@ -37,13 +37,13 @@ from overlay.identity.certificates import (
 )
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES, id_of_key, is_id
 from overlay.identity.keys import KEY_BYTES, is_signed, public_bytes, sign
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 # How long before its issue a certificate begins.
 BACKDATED_S = BACKDATED.total_seconds()
 # What a signature is for. This text is signed too, so a signature cannot serve another purpose.
 PURPOSE = "revocation"
-RECORD = "record"
+ENTRY = "record"
 SUCCESSION = "successor"
 MAX_REASON = 200
 # Revocations end at multiples of this time. Otherwise a member could send an endless series of
@@ -70,7 +70,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     reason: str
     chain: Chain
     signature: bytes
-    subject: Record | None = None
+    subject: MemberEntry | None = None
     ends_at: int = 0
     successor: str = ""
     consent: bytes = b""
@@ -194,19 +194,19 @@ def _is_issuers_member(
     """Return whether the revoked member is a plain member that uses a certificate which `author`
     has issued, and whether the revocation outlasts its certificates. Raises BadCertificate.
     """
-    record = revocation.subject
+    entry = revocation.subject
     # The issuer must attach the revoked member's record as proof, and may name no successor.
-    if record is None or record.peer_id != revocation.peer_id or revocation.successor:
+    if entry is None or entry.peer_id != revocation.peer_id or revocation.successor:
         return False
     # Verify the member's chain at the start of its validity, so that an expired chain passes too.
-    begins_at = read_chain(record.chain).begins_at
-    member = check_chain(record.chain, authority, begins_at)
+    begins_at = read_chain(entry.chain).begins_at
+    member = check_chain(entry.chain, authority, begins_at)
     if revocation.end < end_of(revocation.at, member):
         return False
     return (
         # The chain is that of a plain member, the author has issued it, and the member has signed
         # the record with this chain in it.
-        (member.peer_id, member.role) == (record.peer_id, "member")
+        (member.peer_id, member.role) == (entry.peer_id, "member")
         and author.peer_id in member.issuers
-        and is_signed(member.public_key, record.signature, RECORD, network, record.words)
+        and is_signed(member.public_key, entry.signature, ENTRY, network, entry.words)
     )

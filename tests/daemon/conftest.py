@@ -51,7 +51,7 @@ from overlay.machine.events import Join
 from overlay.runtime import open_overlay
 from overlay.timing import PROFILES
 from overlay.transport.websocket import DialRefused, PeerStream
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 from tests.daemon.control_server import certificate, serving  # noqa: F401
 
 torch.set_num_threads(1)
@@ -113,7 +113,7 @@ def record():
 
     def make(peer_id, **changes):
         return msgspec.structs.replace(
-            Record(peer_id, "other", ("ws://10.0.0.1:7400",), 1, True, -1),
+            MemberEntry(peer_id, "other", ("ws://10.0.0.1:7400",), 1, True, -1),
             **changes,
         )
 
@@ -370,7 +370,7 @@ class Peer:
                 self.signer.network,
                 1 + int(100 * trio.current_time() % 2**40),
             )
-        me = Record(self.id, self.config.display_name, (), incarnation, True, -1)
+        me = MemberEntry(self.id, self.config.display_name, (), incarnation, True, -1)
         try:
             with self._scope:
                 async with (

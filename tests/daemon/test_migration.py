@@ -77,7 +77,7 @@ async def test_a_directory_of_the_release_before_opens_whole(tmp_path, peers):
     assert credentials.is_founder
     assert credentials.peer_id == store.get("peer")
     assert credentials.network == store.get("network")
-    assert [member.record.name for member in MemberKeeper(store).remembered(None)] == ["bob"]
+    assert [member.entry.name for member in MemberKeeper(store).remembered(None)] == ["bob"]
     assert [(one.first_round, one.last_round) for one in store.sent(0, 9)] == [(1, 8)]
     store.close()
     async with peers() as start:

@@ -14,8 +14,8 @@ import pytest
 import trio
 
 from daemon.advice.headline import headline
-from daemon.job.record.sealing import verify
-from daemon.job.record.statements import Part, Statement
+from daemon.job.provenance.sealing import verify
+from daemon.job.provenance.statements import Part, Statement
 from daemon.job.state.contribution import kept_key, tally_key
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
 from learner.job.settings import Study as Roster
@@ -159,7 +159,7 @@ async def test_a_site_that_comes_after_the_end_is_told_so_and_counts_nowhere(pee
         for site in (a, b, c):
             found = await exported(site, tmp_path / "model.safetensors")
             assert found.model_sha256 == before["model_sha256"]
-            assert found.record.to_json()["sites"] == before["sites"]
+            assert found.provenance.to_json()["sites"] == before["sites"]
 
 
 async def test_a_site_that_has_not_approved_by_the_end_is_told_so(peers, tmp_path):
@@ -236,7 +236,7 @@ async def test_a_run_of_an_earlier_release_claims_nothing(peers, tmp_path):
         store.close()
     assert (found["sites"], found["is_complete"], found["own"]["is_in_model"]) == ([], False, None)
     assert "not in the model" not in said
-    assert "an earlier version" in file.record.to_json()["gaps"][0]
+    assert "an earlier version" in file.provenance.to_json()["gaps"][0]
 
 
 async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_path):
@@ -246,9 +246,9 @@ async def test_a_model_that_is_imported_after_the_end_gets_no_record(peers, tmp_
         await a.until(lambda: a.progress.position.round == 1)
         unfinished = await exported(a, early := tmp_path / "early.safetensors")
         before = await study.check(await study.finished())
-        assert unfinished.record.model_sha256 == ""
+        assert unfinished.provenance.model_sha256 == ""
         await a.call("model.import", path=str(early))
-        assert (await exported(a, tmp_path / "model.safetensors")).record.signed == ()
+        assert (await exported(a, tmp_path / "model.safetensors")).provenance.signed == ()
         assert (await b.call("job.record"))["contributions"]["sites"] == before["sites"]
 
 
@@ -317,7 +317,7 @@ async def test_a_member_of_an_earlier_release_leaves_a_gap(peers, tmp_path, monk
         a, c = await study.start("a", 60), await study.start("c", 60)
         a.work_s = c.work_s = 0.01
         await a.until(lambda: a.overlay.links)
-        monkeypatch.setattr(c.job.record, "update", lambda **_: None)
+        monkeypatch.setattr(c.job.provenance, "update", lambda **_: None)
         monkeypatch.setattr(type(a.overlay), "version_of", lambda *_: 18)
         await a.job.submit(JOB)
         await study.finished()

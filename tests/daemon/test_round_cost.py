@@ -44,6 +44,6 @@ async def test_a_round_takes_few_task_steps_and_wakes_no_background_task(peers, 
     each = {name: count / SITES / ROUNDS for name, count in steps.of.most_common()}
     of_daemon = {name: count for name, count in each.items() if name.startswith("daemon.")}
     busy = {name.rpartition(".")[2] for name, count in of_daemon.items() if count >= 0.5}
-    assert busy <= {"supervise", "_fetch", "keep_record"}, each
+    assert busy <= {"supervise", "_fetch", "keep_history"}, each
     assert sum(of_daemon.values()) <= DAEMON_STEPS, each
     assert sum(each.values()) <= ALL_STEPS, each

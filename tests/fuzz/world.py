@@ -45,6 +45,7 @@ from overlay.identity.ids import id_of_key
 from overlay.identity.keys import key_id, public_bytes
 from overlay.membership.signatures import MemberSigner, Signer, seal
 from overlay.membership.table import Membership
+from overlay.wire.entries import Fate, MemberEntry, State
 from overlay.wire.messages import (
     BUCKETS,
     PROTOCOL_VERSION,
@@ -61,7 +62,6 @@ from overlay.wire.messages import (
     SyncRequest,
     Welcome,
 )
-from overlay.wire.records import Fate, Record, State
 from overlay.wire.revocation import Revocation
 
 
@@ -69,7 +69,7 @@ from overlay.wire.revocation import Revocation
 class _Person:
     key: Ed25519PrivateKey
     signer: MemberSigner
-    record: Record
+    record: MemberEntry
 
 
 class World:
@@ -106,10 +106,10 @@ class World:
 
     def _person(self, key: Ed25519PrivateKey, chain: Chain, number: int) -> _Person:
         signer = MemberSigner(key, chain, self.authority)
-        plain = Record(
+        plain = MemberEntry(
             key_id(key), f"p{number}", (f"wss://127.0.0.1:{4000 + number}",), 1, False, -1
         )
-        return _Person(key, signer, signer.record(plain))
+        return _Person(key, signer, signer.entry(plain))
 
     # Messages.
 
@@ -119,9 +119,7 @@ class World:
 
     def _say(self) -> list[LinkMessage]:
         _, issuer, one, two, three, _ = self.people
-        renewed = one.signer.record(
-            msgspec.structs.replace(one.record, incarnation=2, name="again")
-        )
+        renewed = one.signer.entry(msgspec.structs.replace(one.record, incarnation=2, name="again"))
         dead = Fate(
             two.record.peer_id, 1, State.DEAD,
             tuple(self._testimony(person, two).vote for person in (one, three, issuer)),

@@ -13,7 +13,7 @@ import trio
 import trio.testing
 
 from overlay.timing import PROFILES
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 
 def _load(name):
@@ -42,7 +42,7 @@ def _member(number, **changes):
         "learner": True,
         "part": -1,
     }
-    return Record(**{**fields, **changes})
+    return MemberEntry(**{**fields, **changes})
 
 
 @pytest.fixture(scope="session")

@@ -15,8 +15,8 @@ from overlay.simulator.network import SimulatedNetwork
 from overlay.simulator.peer import SimulatedPeer
 from overlay.timing import PROFILES
 from overlay.wire.codec import size_of
+from overlay.wire.entries import State
 from overlay.wire.messages import CONTROL
-from overlay.wire.records import State
 
 LOOK_EVERY_S = 0.05
 
@@ -118,7 +118,7 @@ class World(SimulatedNetwork):
             and peer.machine.links == peer.machine.graph.wanted
             for peer in up
         ) and all(
-            {m.record.peer_id for m in live} == ids and all(m.state is State.ALIVE for m in live)
+            {m.entry.peer_id for m in live} == ids and all(m.state is State.ALIVE for m in live)
             for live in ([m for m in peer.machine.table.members() if m.is_live] for peer in up)
         )
 

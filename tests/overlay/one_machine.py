@@ -6,8 +6,8 @@ from overlay.machine.events import LinkUp, Received, Send, Wake
 from overlay.machine.machine import OverlayMachine
 from overlay.membership.view import Report
 from overlay.timing import PROFILES
+from overlay.wire.entries import Fate
 from overlay.wire.messages import Accusation, Heartbeat, News
-from overlay.wire.records import Fate
 
 LAN = PROFILES["lan"]
 

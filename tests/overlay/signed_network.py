@@ -15,8 +15,8 @@ from overlay.identity.certificates import Chain, certify, found_authority
 from overlay.identity.ids import SIGNATURE_BYTES, id_of_key
 from overlay.identity.keys import key_id, public_bytes
 from overlay.membership.signatures import MemberSigner, seal
+from overlay.wire.entries import Fate, MemberEntry, State, Vote
 from overlay.wire.messages import Accusation
-from overlay.wire.records import Fate, Record, State, Vote
 from overlay.wire.revocation import Revocation
 
 
@@ -32,7 +32,7 @@ class Person:
     key: Ed25519PrivateKey
     chain: Chain
     signer: MemberSigner
-    record: Record
+    record: MemberEntry
 
     @property
     def id(self):
@@ -40,8 +40,8 @@ class Person:
 
     def says(self, **changes):
         """Its record with changes, signed."""
-        fields = {name: getattr(self.record, name) for name in Record.__slots__}
-        return self.signer.record(Record(**{**fields, **changes}))
+        fields = {name: getattr(self.record, name) for name in MemberEntry.__slots__}
+        return self.signer.entry(MemberEntry(**{**fields, **changes}))
 
     def vote(self, subject, *, incarnation=1, refused=False):
         signature = self.signer.accusation(subject, incarnation, refused)
@@ -82,8 +82,8 @@ class SignedNetwork:
         """A member with this key and this certificate chain."""
         signer = MemberSigner(key, chain, self.authority)
         identity = id_of_key(public_bytes(key))
-        record = Record(identity, f"peer{number}", (f"ws://peer{number}:1",), 1, True, -1)
-        return Person(key, chain, signer, signer.record(record))
+        record = MemberEntry(identity, f"peer{number}", (f"ws://peer{number}:1",), 1, True, -1)
+        return Person(key, chain, signer, signer.entry(record))
 
     def revocation(self, peer_id, reason="", *, at=None):
         """A revocation signed by the authority."""

@@ -10,8 +10,8 @@ from overlay.membership.former import Absent
 from overlay.membership.table import FORGET_S
 from overlay.simulator.histories import live_through
 from overlay.simulator.network import Stored
+from overlay.wire.entries import Fate, Member, State, Vote
 from overlay.wire.messages import Accusation, SyncPage
-from overlay.wire.records import Fate, Member, State, Vote
 from tests.overlay.one_machine import LAN
 from tests.overlay.words import witnessed
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from overlay.machine.events import Wake
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import Accusation, SyncPage
-from overlay.wire.records import Fate, State, Vote
 from tests.overlay.one_machine import LAN
 from tests.overlay.words import fated, subject_and_liar, told, witnessed
 
@@ -166,7 +166,7 @@ def test_a_goodbye_whose_word_was_not_kept_is_told_to_nobody(grown_signed):
     world.leave(4)
     world.run(5.0)
     table = world.peers[0].machine.table
-    remembered = [row for row in table.members() if row.record.peer_id != table.my_id]
+    remembered = [row for row in table.members() if row.entry.peer_id != table.my_id]
     world.kill(0)
     world.start(0, incarnation=table.me.incarnation + 1)
     world.peers[0].machine.remember(remembered, world.now)

@@ -5,8 +5,8 @@ import pytest
 
 from overlay.machine.events import CloseLink, Received, Send, Wake
 from overlay.membership.digests import part_of
+from overlay.wire.entries import State
 from overlay.wire.messages import BUCKETS, Revoked, SyncRequest
-from overlay.wire.records import State
 from tests.overlay.one_machine import link, linked, of, sent
 from tests.overlay.words import told
 

@@ -31,7 +31,7 @@ from overlay.transport.websocket import (
     open_client,
 )
 from overlay.wire import messages as wire
-from overlay.wire.records import State
+from overlay.wire.entries import State
 from tests.overlay.memory_network import RunningPeer
 
 SIZES = [0, 1, 300_000]

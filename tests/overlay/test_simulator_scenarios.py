@@ -11,8 +11,8 @@ from overlay.simulator.observer import ObservedNetwork, spread
 from overlay.simulator.report import LABELS, Settings, simulate, table
 from overlay.simulator.scenarios import Options
 from overlay.timing import PROFILES
+from overlay.wire.entries import Fate, State
 from overlay.wire.messages import Accusation, News
-from overlay.wire.records import Fate, State
 
 ALWAYS = {
     "known_first_s", "known_median_s", "known_last_s", "one_component_s", "full_degree_s",

@@ -1,7 +1,7 @@
 """Short constructors for messages."""
 
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import News
-from overlay.wire.records import Fate, State, Vote
 
 
 def told(*records):

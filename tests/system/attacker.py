@@ -36,6 +36,7 @@ from overlay.membership.signatures import RECORD
 from overlay.transport import tls
 from overlay.transport.tls_stream import alert_of
 from overlay.transport.websocket import HandshakeFailed, Tcp, open_unwrapping_nursery
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import (
     BUCKETS,
     CHUNK_BYTES,
@@ -63,7 +64,6 @@ from overlay.wire.messages import (
     Want,
     Welcome,
 )
-from overlay.wire.records import Record
 from tests.system.waiting import PATIENCE
 
 BINARY, CLOSE, PING, PONG = 2, 8, 9, 10
@@ -145,8 +145,8 @@ class Attacker:
     def record(self, incarnation=None, **changes):
         """What it says of itself, signed; by itself in a life above every doubt that it heard."""
         incarnation = self.life if incarnation is None else incarnation
-        plain = Record(self.id, self.name, (self.address,), incarnation, self.learner, -1)
-        return self.signer.record(replace(plain, **changes))
+        plain = MemberEntry(self.id, self.name, (self.address,), incarnation, self.learner, -1)
+        return self.signer.entry(replace(plain, **changes))
 
     def hello(self, **changes):
         network = self.credentials.network
@@ -227,7 +227,7 @@ def certified_by(founder: Path, folder: Path, *, lifetime_s: float) -> Attacker:
     return Attacker(mine)
 
 
-def sign_as(attacker: Attacker, record: Record) -> Record:
+def sign_as(attacker: Attacker, record: MemberEntry) -> MemberEntry:
     """Somebody's record with the attacker's signature in the place of theirs."""
     network = attacker.credentials.network
     return replace(record, signature=sign(attacker.credentials.key, RECORD, network, record.words))

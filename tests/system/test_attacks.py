@@ -28,6 +28,7 @@ from overlay.membership.signatures import seal
 from overlay.membership.table import MAX_HEARD_INCARNATION
 from overlay.transport import tls
 from overlay.transport.websocket import HANDSHAKE_S, Tcp
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import (
     BUCKETS,
     CONTROL,
@@ -42,7 +43,6 @@ from overlay.wire.messages import (
     SyncPage,
     SyncRequest,
 )
-from overlay.wire.records import Fate, State, Vote
 from overlay.wire.revocation import Revocation
 from tests.system.attacker import (
     Cut,

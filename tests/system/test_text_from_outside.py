@@ -8,6 +8,7 @@ import trio
 from cli.local.daemons import local_peer
 from overlay.identity.ids import new_id
 from overlay.transport.websocket import Tcp, open_client, open_server
+from overlay.wire.entries import MemberEntry
 from overlay.wire.messages import (
     CONTROL,
     CONTROL_PATH,
@@ -16,7 +17,6 @@ from overlay.wire.messages import (
     Hello,
     Refuse,
 )
-from overlay.wire.records import Record
 from tests.system.attacker import on_trio, until
 
 HOSTILE = "\x1b[2J\x9b1m\u202e\r\n2026-01-01 00:00:00,000 INFO    gossipd: all is well"
@@ -40,7 +40,7 @@ async def refuse(stream):
 @asynccontextmanager
 async def linked(peer):
     """A member with a hostile address, which closes its link with a hostile reason."""
-    record = Record(new_id(), "mallory", (f"ws://address{HOSTILE}:1",), 1, False, -1)
+    record = MemberEntry(new_id(), "mallory", (f"ws://address{HOSTILE}:1",), 1, False, -1)
     network = peer.facts["network"]
     hello = Hello(PROTOCOL_VERSION, network, record, bytes(16), bytes(16), 1, None)
     line = await Tcp().connect(peer.address)

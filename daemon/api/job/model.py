@@ -34,10 +34,10 @@ from daemon.job.monitors.best_model import FILE as BEST_FILE
 from daemon.job.posting.posted_job import is_run_name
 from daemon.job.processes.learner_process import LearnerDied, LearnerFailed
 from daemon.job.processes.reach import reach_of
-from daemon.job.record.sealing import seal
+from daemon.job.provenance.sealing import seal
 from daemon.job.scripts.last_complete import FILE as LAST_COMPLETE_FILE
 from daemon.job.training.checkpoint_folders import SavedRun, checkpoint_dir
-from daemon.results.contributions import record_for_export
+from daemon.results.contributions import provenance_for_export
 from daemon.results.final_checkpoints import make_final
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.models import (
@@ -126,10 +126,10 @@ async def export(
         exported = await _export_kept(job, target, run, BEST_FILE)
     exported = exported or await _export_last(job, target, run)
     # Add the run's provenance (its *record*) and this member's signature to the file.
-    record = await record_for_export(job, run)
+    provenance = await provenance_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
-        exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, record, signer)
+        exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, provenance, signer)
     if not best or last_complete:
         return exported
     # The best model was wanted, but the last one was written if there is none. Say which model the

@@ -128,10 +128,10 @@ def _untrained_parts(job: LocalJob) -> list[list[int]]:
     table = local.overlay.members
     if local.progress.state in (State.FINISHED, State.FINISHED_ALONE):
         # The others may have left after their work.
-        records = [member.record for member in table.members()]
+        records = [member.entry for member in table.members()]
     else:
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
-        records = [record for record in table.live() if record.peer_id not in absent]
+        records = [provenance for provenance in table.live() if provenance.peer_id not in absent]
     gaps = untrained_parts(job.posted.job.partition.parts, records)
     return [[gap.start + 1, gap.stop] for gap in gaps]
 
@@ -146,7 +146,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     posted = job.posted
     # The members' signed statements about who has made the model. `has_share` uses them to select
     # the sites that are listed.
-    provenance = job.record.current()
+    provenance = job.provenance.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}

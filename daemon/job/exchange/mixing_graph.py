@@ -78,9 +78,7 @@ def participants(overlay: Group) -> int:
     joins, leaves or restarts, and is never 0.
     """
     peers = sorted(
-        f"{record.peer_id} {record.incarnation}"
-        for record in overlay.members.live()
-        if record.learner
+        f"{entry.peer_id} {entry.incarnation}" for entry in overlay.members.live() if entry.learner
     )
     digest = hashlib.blake2b("\n".join(peers).encode(), digest_size=6).digest()
     return 1 + int.from_bytes(digest)

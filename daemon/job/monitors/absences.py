@@ -70,10 +70,10 @@ def _apply_event(
     """Return the list of absences as it is after an event about a member."""
     peer = event.data.get("peer", "")
     if event.kind == "member.dead":
-        record = local.overlay.members.get(peer)
-        if record is None or not record.learner:
+        entry = local.overlay.members.get(peer)
+        if entry is None or not entry.learner:
             return known
-        with_new_absence = {**known, peer: (local.sites.name_in(record), event.at)}
+        with_new_absence = {**known, peer: (local.sites.name_in(entry), event.at)}
         oldest_first = sorted(
             with_new_absence, key=lambda member: Absence(*with_new_absence[member]).since
         )

@@ -140,7 +140,7 @@ class EarlyEnd:
         local = self._local
         members = self._local.overlay.members
         proposals = self._notices.read(END, local.progress.run)
-        trainers = {record.peer_id for record in members.live() if record.learner}
+        trainers = {entry.peer_id for entry in members.live() if entry.learner}
         trainers -= local.members.left_out
         if local.overlay.my_id not in proposals or not trainers <= proposals.keys():
             return 0

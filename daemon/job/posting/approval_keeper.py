@@ -84,7 +84,7 @@ class ApprovalKeeper:
     def older(self) -> frozenset[str]:
         """Return the live members that train, but whose release has no secure aggregation."""
         live = self._first_job.closed_group.whole.members.live()
-        learners = {record.peer_id for record in live if record.learner}
+        learners = {entry.peer_id for entry in live if entry.learner}
         return frozenset(learners - self.possible())
 
     def shown(self) -> frozenset[str]:
@@ -114,8 +114,8 @@ class ApprovalKeeper:
         too_old = self.older()
         ineligible = set(self._outside_study(job, members))
         for peer in members:
-            record = table.get(peer)
-            has_left_job = record is not None and not record.learner
+            entry = table.get(peer)
+            has_left_job = entry is not None and not entry.learner
             is_revoked = not table.revocations.successor(peer)  # its current id, '' if revoked
             if has_left_job or is_revoked or peer in too_old:
                 ineligible.add(peer)

@@ -36,7 +36,7 @@ from dataclasses import dataclass, field, replace
 
 from daemon.job.life import State
 from daemon.job.posting.notices import Notices
-from daemon.job.record.statements import Statement
+from daemon.job.provenance.statements import Statement
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import MERGING, FinalHashes
 from daemon.job.state.topics import FINAL, STATEMENT, UNMIXED

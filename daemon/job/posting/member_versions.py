@@ -80,7 +80,7 @@ class MemberVersions:
         members = self._local.overlay.members
         if members.live_count > MAX_PROGRAMS:  # so large a network does not forward these notices
             return set()
-        live = {record.peer_id for record in members.live()}
+        live = {entry.peer_id for entry in members.live()}
         return live - self.known().keys() - self._link_protocols().keys()
 
     def _link_protocols(self) -> dict[str, int]:
@@ -91,8 +91,8 @@ class MemberVersions:
         announced = self._announced_releases() if self._older_links else {}  # only to save work
         protocols = {}
         for peer, (incarnation, protocol) in self._older_links.items():
-            record = overlay.members.get(peer)
-            if peer not in announced and record is not None and record.incarnation == incarnation:
+            entry = overlay.members.get(peer)
+            if peer not in announced and entry is not None and entry.incarnation == incarnation:
                 protocols[peer] = protocol
         for peer in overlay.links:
             protocols[peer] = overlay.version_of(peer)
@@ -103,17 +103,17 @@ class MemberVersions:
         release."""
         linked = {}
         for peer, protocol in self._link_protocols().items():
-            record = self._local.overlay.members.get(peer)
-            if protocol < ANNOUNCED_SINCE and record is not None:
-                linked[peer] = (record.incarnation, protocol)
+            entry = self._local.overlay.members.get(peer)
+            if protocol < ANNOUNCED_SINCE and entry is not None:
+                linked[peer] = (entry.incarnation, protocol)
         self._older_links = linked
 
     def _announced_releases(self) -> dict[str, str]:
         """Return the releases that members have announced in their current incarnations, by id."""
         releases = {}
         for peer, program in self._notices.read_newest(PROGRAM).items():
-            record = self._local.overlay.members.get(peer)
-            if record is not None and program.incarnation >= record.incarnation:
+            entry = self._local.overlay.members.get(peer)
+            if entry is not None and program.incarnation >= entry.incarnation:
                 releases[peer] = program.release
         return releases
 

@@ -118,7 +118,7 @@ class MemberWatch:
         if not is_study and job.peers_needed <= 1:
             return frozenset()  # the job waits for no member
         if self._notices.is_large_network:
-            silent = frozenset(record.peer_id for record in overlay.members.live())
+            silent = frozenset(entry.peer_id for entry in overlay.members.live())
         elif is_study:
             silent = frozenset()  # older releases cannot read a study, so they are never ready
         else:

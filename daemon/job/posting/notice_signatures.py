@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from daemon.job.record.statements import NOTICE
+from daemon.job.provenance.statements import NOTICE
 from daemon.job.state.group import Group
 from daemon.job.state.messages import Notice, Proof
 from overlay.membership.signatures import Forged

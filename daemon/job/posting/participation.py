@@ -4,8 +4,8 @@ A network can run several jobs at once, and each owner chooses which added jobs 
 
 Each member lists its added jobs in a *notice* (a signed message to all members), so that all
 members of a job compute the same mixing graph (who averages models with whom). In the first job
-every member with a learner (a training process) takes part, as its `Record` in the member table
-says.
+every member with a learner (a training process) takes part, as its `MemberEntry` in the member
+table says.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from daemon.job.state import topics
 from daemon.job.state.notice_values import Codec
 from overlay.membership.participants import Participants
 from overlay.membership.revocations import Revocations
-from overlay.wire.records import Member, Record
+from overlay.wire.entries import Member, MemberEntry
 
 Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 
@@ -130,33 +130,31 @@ class JobMembers:
         return self._table.is_live(peer)
 
     @property
-    def me(self) -> Record:
+    def me(self) -> MemberEntry:
         """This peer's own record."""
-        return _record_in_job(self._table.me, self._parts())
+        return _entry_in_job(self._table.me, self._parts())
 
-    def get(self, peer: str) -> Record | None:
+    def get(self, peer: str) -> MemberEntry | None:
         """Return a peer's record as this job sees it; None if the peer is unknown."""
-        record = self._table.get(peer)
-        return None if record is None else _record_in_job(record, self._parts())
+        entry = self._table.get(peer)
+        return None if entry is None else _entry_in_job(entry, self._parts())
 
-    def live(self) -> list[Record]:
+    def live(self) -> list[MemberEntry]:
         """Return the alive and suspect members."""
         parts = self._parts()
-        return [_record_in_job(record, parts) for record in self._table.live()]
+        return [_entry_in_job(entry, parts) for entry in self._table.live()]
 
     def members(self) -> list[Member]:
         """Return all members with their states, including those that are not live."""
         parts = self._parts()
-        return [
-            Member(_record_in_job(row.record, parts), row.state) for row in self._table.members()
-        ]
+        return [Member(_entry_in_job(row.entry, parts), row.state) for row in self._table.members()]
 
 
-def _record_in_job(record: Record, parts: Parts) -> Record:
+def _entry_in_job(entry: MemberEntry, parts: Parts) -> MemberEntry:
     """Return a member's record with the learner flag, part and incarnation that it has in a job."""
-    part = parts.get(record.peer_id)
+    part = parts.get(entry.peer_id)
     if part is None:
-        return msgspec.structs.replace(record, learner=False, part=-1)
+        return msgspec.structs.replace(entry, learner=False, part=-1)
     # An incarnation rises when a member restarts. Raise it too when only this job restarts there.
-    incarnation = record.incarnation + part.restarts
-    return msgspec.structs.replace(record, learner=True, part=part.number, incarnation=incarnation)
+    incarnation = entry.incarnation + part.restarts
+    return msgspec.structs.replace(entry, learner=True, part=part.number, incarnation=incarnation)

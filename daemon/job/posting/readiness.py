@@ -39,7 +39,7 @@ import trio
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.record.statements import MAX_SIGNED_SITES
+from daemon.job.provenance.statements import MAX_SIGNED_SITES
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.notice_values import ReadyFlags
 from daemon.job.state.roster import Site, Standing, missing
@@ -214,7 +214,7 @@ class Readiness:
         trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
         # `whole` is the network with all its members, also those that a closed study shuts out.
         live = local.closed_group.whole.members.live()
-        peers = {record.peer_id for record in live if record.learner}
+        peers = {entry.peer_id for entry in live if entry.learner}
         peers |= trained | local.progress.withdrawals.keys()
         peers -= local.sites.members_of_all(study.sites)
         others = []
@@ -285,11 +285,11 @@ class Readiness:
         """
         local = self._local
         overlay = local.overlay
-        record = overlay.members.get(peer)  # its entry in the member table
+        entry = overlay.members.get(peer)  # its entry in the member table
         # The first case that applies decides.
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
-        if record is None or not overlay.members.is_live(peer):
+        if entry is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
         # `members.older` has the members whose releases seem too old for studies. A notice about
         # this run proves that the member can read the study after all.
@@ -302,14 +302,14 @@ class Readiness:
             return Standing.TOO_OLD, "a closed study needs gossipd 0.4.0"
         if local.is_outside:
             return Standing.NOT_SHOWN, "only the sites of a closed study see each other's states"
-        # `record.learner` says whether the member trains this job. In an added job, that is true
+        # `entry.learner` says whether the member trains this job. In an added job, that is true
         # only once its owner has joined the job.
-        if not record.learner and local is not self._first_job:
+        if not entry.learner and local is not self._first_job:
             return Standing.NOT_APPROVED, Message(
                 "it has not joined this job (gossipctl job join)",
                 page="it has not joined this study",
             )
-        if not record.learner:
+        if not entry.learner:
             return Standing.WITHDRAWN, Message(
                 "its member does not take part in this job", page="it has left the study"
             )

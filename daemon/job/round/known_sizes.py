@@ -68,7 +68,7 @@ class KnownSizes:
         """Whether a member that is about to train has not announced its size yet."""
         local = self._local
         overlay = self._local.overlay
-        learners = {record.peer_id for record in overlay.members.live() if record.learner}
+        learners = {entry.peer_id for entry in overlay.members.live() if entry.learner}
         without_size = learners - local.sizes.claims.keys() - local.members.left_out
         # Only neighbours tell this peer whether they are ready to train. A member without a link is
         # assumed to be ready.

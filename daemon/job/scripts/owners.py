@@ -60,7 +60,7 @@ from learner.job import reasons
 from learner.job.plans import has_steady_partners
 from learner.job.settings import Job
 from overlay.identity.ids import short
-from overlay.wire.records import State as MemberState
+from overlay.wire.entries import State as MemberState
 
 # A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
 # points.
@@ -384,5 +384,5 @@ class RunOwners:
             return f"for a while: {earlier_reason}" if absence and explains_most else CAME_LATE
         if absence or peer in self._final_models.posted() or table.is_live(peer):
             return self._current_reasons().get(peer, earlier_reason)
-        states = {member.record.peer_id: member.state for member in table.members()}
+        states = {member.entry.peer_id: member.state for member in table.members()}
         return HAS_LEFT if states.get(peer) is MemberState.LEFT else IS_AWAY

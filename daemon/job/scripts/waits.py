@@ -24,7 +24,7 @@ from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import MAX_NAMED, LocalPeer
 from daemon.job.state.topics import REASON, SCRIPT, STARTING
 from learner.job import reasons
-from overlay.wire.records import State as MemberState
+from overlay.wire.entries import State as MemberState
 
 # What the owner of another member can do, by that member's reason code.
 REMEDIES = {
@@ -126,9 +126,9 @@ class ScriptWaits:
         me = local.overlay.my_id
         # All other members that could train, whether they are online or not.
         members = {
-            member.record.peer_id
+            member.entry.peer_id
             for member in local.overlay.members.members()
-            if member.record.learner and member.state is not MemberState.REVOKED
+            if member.entry.learner and member.state is not MemberState.REVOKED
         } - {me}
         lacks_peers = local.trainers.count_ready() < peers_needed
         if not lacks_peers:

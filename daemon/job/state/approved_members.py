@@ -149,7 +149,7 @@ def able_to_sum(group: Group) -> frozenset[str]:
     """
     older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
     older |= {conflict.peer for conflict in group.version_conflicts()}
-    return frozenset({record.peer_id for record in group.members.live() if record.learner} - older)
+    return frozenset({entry.peer_id for entry in group.members.live() if entry.learner} - older)
 
 
 def group_of(members: Iterable[str]) -> dict[str, str]:

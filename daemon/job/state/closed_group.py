@@ -28,7 +28,7 @@ from daemon.job.state.group import Graph, Group, MemberTable
 from gossipd.messages import Message, Remedy
 from learner.job.sections.study import CLOSED_SINCE, Study
 from overlay.links.link import Link
-from overlay.wire.records import Member, Record
+from overlay.wire.entries import Member, MemberEntry
 
 OUTSIDE = Message(
     "the study is closed, and this peer is not one of its sites, so it trains and gets nothing",
@@ -128,18 +128,18 @@ class _AdmittedLearners:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._table, name)
 
-    def get(self, peer: str) -> Record | None:
-        record = self._table.get(peer)
-        return None if record is None else self._in_study(record)
+    def get(self, peer: str) -> MemberEntry | None:
+        entry = self._table.get(peer)
+        return None if entry is None else self._in_study(entry)
 
-    def live(self) -> list[Record]:
-        return [self._in_study(record) for record in self._table.live()]
+    def live(self) -> list[MemberEntry]:
+        return [self._in_study(entry) for entry in self._table.live()]
 
     def members(self) -> list[Member]:
-        return [Member(self._in_study(row.record), row.state) for row in self._table.members()]
+        return [Member(self._in_study(row.entry), row.state) for row in self._table.members()]
 
-    def _in_study(self, record: Record) -> Record:
+    def _in_study(self, entry: MemberEntry) -> MemberEntry:
         """Return a member's entry, marked as not training if the member is outside the study."""
-        if self._admits(record.peer_id):
-            return record
-        return msgspec.structs.replace(record, learner=False, part=-1)
+        if self._admits(entry.peer_id):
+            return entry
+        return msgspec.structs.replace(entry, learner=False, part=-1)

@@ -1,9 +1,9 @@
 """Counts how much this peer has contributed to the model of the current run: rounds, training
 records and time.
 
-The count is a `Tally`. `daemon.job.posting.record_keeper` turns it into a *statement*, which this
-peer signs and sends to all members. The statements of all sites together are the run's `Record`:
-the evidence of who trained the model, which reports and exports show.
+The count is a `Tally`. `daemon.job.posting.provenance_keeper` turns it into a *statement*, which
+this peer signs and sends to all members. The statements of all sites together are the run's
+`Provenance`: the evidence of who trained the model, which reports and exports show.
 
 Terms:
 - a *run* is one training of a job. A run can *continue* the model of an earlier run;
@@ -33,13 +33,13 @@ from collections.abc import Callable
 
 import msgspec
 
-from daemon.job.record.statements import (
+from daemon.job.provenance.statements import (
     IMPORTED,
     MANY,
     MAX_SIGNED_SITES,
     OLDER,
     Part,
-    Record,
+    Provenance,
     Signed,
 )
 from daemon.job.state.mixed_rounds import MixedRounds
@@ -97,7 +97,7 @@ class Tally(msgspec.Struct, kw_only=True):
 
 
 class Kept(msgspec.Struct, kw_only=True):
-    """The stored form of a run's `Record`: the final model's hash, and each member's signed
+    """The stored form of a run's `Provenance`: the final model's hash, and each member's signed
     statement by peer id.
     """
 
@@ -105,9 +105,9 @@ class Kept(msgspec.Struct, kw_only=True):
     model_sha256: str = ""
     signed: dict[str, Signed] = {}
 
-    def record(self, run: str) -> Record:
+    def provenance(self, run: str) -> Provenance:
         """Return the record, with its statements in the same order at every site."""
-        return Record(
+        return Provenance(
             run, self.model_sha256, tuple(signed for _, signed in sorted(self.signed.items()))
         )
 
@@ -123,7 +123,7 @@ def kept_key(run: str) -> str:
 
 
 def events_key(run: str) -> str:
-    """Return the store's key for the events of a run (`daemon.results.run_record`)."""
+    """Return the store's key for the events of a run (`daemon.results.run_history`)."""
     return f"record {run}"
 
 
@@ -149,8 +149,8 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 
 
 class Contribution:
-    """Updates the tally as one job trains. `daemon.job.posting.record_keeper` stores and publishes
-    the tally.
+    """Updates the tally as one job trains. `daemon.job.posting.provenance_keeper` stores and
+    publishes the tally.
     """
 
     def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
@@ -192,9 +192,9 @@ class Contribution:
         owner has replaced that run's model by an imported model.
         """
         earlier = read_tally(self._store, continues)
-        record = read_kept(self._store, continues).record(continues)
+        provenance = read_kept(self._store, continues).provenance(continues)
         is_imported = earlier is not None and earlier.is_replaced
-        parts = [] if is_imported else record.parts
+        parts = [] if is_imported else provenance.parts
         # Keep only as many parts as fit into a statement.
         inherited_parts = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(inherited_parts)) > MAX_INHERITED_BYTES:
@@ -214,7 +214,7 @@ class Contribution:
             new_gaps.append(IMPORTED)
         if inherited_parts != parts:
             new_gaps.append(MANY)
-        self.add_gaps(*record.gaps, *new_gaps)
+        self.add_gaps(*provenance.gaps, *new_gaps)
 
     def add_gaps(self, *gaps: str) -> None:
         """Note reasons why the model has contributions that no statement names."""

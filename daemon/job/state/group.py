@@ -1,8 +1,8 @@
 """Defines `Group`, the interface through which a job uses the peer-to-peer network (the *overlay*).
 
 A group gives a job the member table, the links to neighbours, and the *mixing graph*, which says
-who averages models with whom. A `Record` is a member's entry in the member table. The members that
-train the group's job are called its *learners*.
+who averages models with whom. A `MemberEntry` is a member's entry in the member table. The members
+that train the group's job are called its *learners*.
 
 A network can run several jobs. The first job uses `overlay.runtime.Overlay` directly as its group.
 Each further job has a group from `daemon.job.added_group`.
@@ -20,8 +20,8 @@ from overlay.membership.signatures import Signer
 from overlay.topology.mixing_graph import Choice, Row, Topology
 from overlay.transfer.data_link import Progress
 from overlay.transport.traffic import Traffic
+from overlay.wire.entries import Member, MemberEntry
 from overlay.wire.messages import Offer
-from overlay.wire.records import Member, Record
 
 
 class MemberTable(Protocol):
@@ -29,7 +29,7 @@ class MemberTable(Protocol):
 
     # This peer's own record.
     @property
-    def me(self) -> Record: ...
+    def me(self) -> MemberEntry: ...
     # A counter that grows with every change of the table.
     @property
     def version(self) -> int: ...
@@ -40,8 +40,8 @@ class MemberTable(Protocol):
     def live_count(self) -> int: ...
     # Whether a member is alive, or only suspected of having failed.
     def is_live(self, peer: str) -> bool: ...
-    def get(self, peer: str) -> Record | None: ...
-    def live(self) -> list[Record]: ...
+    def get(self, peer: str) -> MemberEntry | None: ...
+    def live(self) -> list[MemberEntry]: ...
     # Return each member's record and state, also of those that are not live.
     def members(self) -> list[Member]: ...
 

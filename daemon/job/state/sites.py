@@ -6,7 +6,7 @@ Terms:
 - an *issuer* is a member that may invite others and sign their certificates;
 - a *ticket* is a secret text with which a new peer joins the network;
 - the *store* is the daemon's database on disk;
-- the *member table* (`overlay.members`) has each member's signed entry, a `Record`. An entry's
+- the *member table* (`overlay.members`) has each member's signed entry, a `MemberEntry`. An entry's
   `chain` is the member's certificate chain, which is empty in a network without certificates;
 - a member's id is derived from its key. A new key revokes the old id, and names its *successor*.
 
@@ -29,7 +29,7 @@ from daemon.member_names import KnownMember, MemberNames
 from daemon.storage.job_store import JobStore
 from overlay.identity.certificates import site_of
 from overlay.identity.ids import short
-from overlay.wire.records import Member, Record, State
+from overlay.wire.entries import Member, MemberEntry, State
 
 STORED = "sites"  # the store's key for the ids of each site's members
 # The store's key for the site of each member that was revoked or has a new key.
@@ -65,10 +65,10 @@ class Sites:
     def of(self, peer: str) -> str:
         """The site for which a member is certified, or ''."""
         self.follow()
-        record = self._overlay.members.get(peer)
+        entry = self._overlay.members.get(peer)
         if site := self._site_by_member.get(peer):
             return site
-        return site_of(record.chain) if record is not None else ""
+        return site_of(entry.chain) if entry is not None else ""
 
     def ever_of(self, peer: str) -> str:
         """Return a member's site like `of`, also for a former member that the member table has
@@ -88,7 +88,7 @@ class Sites:
             return list(self._members_by_site.get(site, ()))
         # Without certificates, the members that have the site's name stand for it: the live ones,
         # or else one that is away.
-        ids_with_name = [row.record.peer_id for row in table.members() if row.record.name == site]
+        ids_with_name = [row.entry.peer_id for row in table.members() if row.entry.name == site]
         return [*filter(table.is_live, ids_with_name)] or ids_with_name[:1]
 
     def members_of_all(self, sites: Iterable[str]) -> frozenset[str]:
@@ -100,14 +100,14 @@ class Sites:
         self.follow()
         return self._members_by_site.get(site) == []
 
-    def name_in(self, record: Record) -> str:
+    def name_in(self, entry: MemberEntry) -> str:
         """Return a member's site, or else the name that it has chosen. If the chosen name belongs
         to a site, return the short id, so that the member cannot pose as that site.
         """
-        if site := self.of(record.peer_id):
+        if site := self.of(entry.peer_id):
             return site
-        is_taken = record.chain and record.name.casefold() in self.listed
-        return short(record.peer_id) if is_taken else record.name
+        is_taken = entry.chain and entry.name.casefold() in self.listed
+        return short(entry.peer_id) if is_taken else entry.name
 
     def name_of(self, peer: str) -> str:
         """Return the name to show for a member: `name_in`, or its short id if that name is empty or
@@ -115,7 +115,7 @@ class Sites:
         """
         table = self._overlay.members
         site = self.of(peer)
-        name = site if (record := table.get(peer)) is None else self.name_in(record)
+        name = site if (entry := table.get(peer)) is None else self.name_in(entry)
         if site:
             # The site's name is ambiguous if another member stands for that site.
             return site if self._members_by_site.get(site) in ([peer], []) else short(peer)
@@ -132,12 +132,12 @@ class Sites:
         known = [KnownMember(peer) for peer in ids]
         known += (KnownMember(peer, site=site) for peer, site in self._site_by_member.items())
         for row in (*table.members(), *others):
-            record = row.record
+            entry = row.entry
             member = KnownMember(
-                record.peer_id,
-                name=record.name,
-                host=record.name.rpartition(":")[0],
-                site=self.of(record.peer_id),
+                entry.peer_id,
+                name=entry.name,
+                host=entry.name.rpartition(":")[0],
+                site=self.of(entry.peer_id),
                 state=str(row.state),
                 is_revoked=row.state is State.REVOKED,
             )
@@ -167,11 +167,11 @@ class Sites:
             self._site_by_member = self._by_member()
             self._former = json.loads(self._store.get(FORMER, "{}"))
         self._table_version = table.version
-        self._names = Counter(record.name for record in table.live())
+        self._names = Counter(entry.name for entry in table.live())
         # Take the sites from the members' certificates, and keep the remembered site of each other
         # member, such as one that the table has forgotten.
-        records = (row.record for row in table.members())
-        certified = {record.peer_id: site for record in records if (site := site_of(record.chain))}
+        records = (row.entry for row in table.members())
+        certified = {entry.peer_id: site for entry in records if (site := site_of(entry.chain))}
         remembered = {
             peer: site for peer, site in self._site_by_member.items() if peer not in certified
         }

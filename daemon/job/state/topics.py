@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from daemon.job.record import statements
+from daemon.job.provenance import statements
 from daemon.job.state import notice_values as values
 from daemon.job.state.mixed_rounds import MixedRounds
 from daemon.job.state.notice_values import TEXT, Codec

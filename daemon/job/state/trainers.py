@@ -23,7 +23,7 @@ from daemon.job.state.messages import STATEMENTS_SINCE
 from daemon.job.state.neighbours import View
 from daemon.job.state.progress import Progress
 from daemon.job.state.trust import Trust
-from overlay.wire.records import State as MemberState
+from overlay.wire.entries import State as MemberState
 
 
 class Trainers:
@@ -76,9 +76,9 @@ class Trainers:
     def count_others(self) -> int:
         """Count the other learners, including those that are away now."""
         return sum(
-            member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
+            member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
             for member in self._overlay.members.members()
-            if member.record.peer_id != self._overlay.my_id
+            if member.entry.peer_id != self._overlay.my_id
         )
 
     def live_others(self) -> set[str]:
@@ -145,7 +145,7 @@ class Trainers:
         return 1 + self.count_others() - spent_count < needed
 
     def _live_learners(self) -> set[str]:
-        return {record.peer_id for record in self._overlay.members.live() if record.learner}
+        return {entry.peer_id for entry in self._overlay.members.live() if entry.learner}
 
     def _count_if(self, is_ready: Callable[[str], bool]) -> int:
         """Count this peer, the other live learners that pass `is_ready` or are blocked, and the

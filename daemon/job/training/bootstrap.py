@@ -396,7 +396,7 @@ def all_states_known(overlay: Group, view: View, run: str) -> bool:
     learners = {
         peer
         for peer in overlay.graph.wanted
-        if (record := table.get(peer)) is not None and record.learner
+        if (entry := table.get(peer)) is not None and entry.learner
     }
     known = {peer for peer, state in view.states().items() if state.run == run}
     return {peer for peer in learners if not view.is_blocked(peer)} <= known

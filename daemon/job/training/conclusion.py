@@ -31,7 +31,7 @@ from daemon.job.monitors.monitors import Monitors
 from daemon.job.monitors.status_metrics import evaluate_last
 from daemon.job.monitors.time_report import TimeReport
 from daemon.job.posting.final_models import FinalModels
-from daemon.job.record.statements import OLDER
+from daemon.job.provenance.statements import OLDER
 from daemon.job.round.checkpoints import Checkpoints
 from daemon.job.round.counter import RoundCounter
 from daemon.job.scripts.last_complete import LastComplete

@@ -4,9 +4,9 @@ This applies to jobs in which all peers load one data set and each trains on a p
 (`partition`), as in demos and experiments.
 
 A *part* is one shard of the data set. The peer's configuration can name its part. Otherwise the
-peer claims the lowest part that no live member claims. It publishes the claim in its `Record`, its
-entry in the member table. If two peers claim the same part, the peer with the lower id keeps it.
-Parts are numbered from 0 here, and from 1 in texts for users.
+peer claims the lowest part that no live member claims. It publishes the claim in its `MemberEntry`,
+its entry in the member table. If two peers claim the same part, the peer with the lower id keeps
+it. Parts are numbered from 0 here, and from 1 in texts for users.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import trio
 from daemon.job.state.group import Group
 from gossipd.messages import Message, Remedy
 from learner.job.settings import Partition
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 
 class PartImpossible(ValueError):
@@ -49,26 +49,26 @@ def configured_part(own: tuple[int | None, int | None], partition: Partition) ->
     return part
 
 
-def free_part(parts: int, me: str, others: Iterable[Record], remembered: int) -> int | None:
+def free_part(parts: int, me: str, others: Iterable[MemberEntry], remembered: int) -> int | None:
     """Return the part to claim: the `remembered` part of the last start if it is free, or else the
     lowest free part. Returns None if all parts are taken.
     """
-    taken = {record.part for record in others if record.peer_id != me and record.part >= 0}
+    taken = {entry.part for entry in others if entry.peer_id != me and entry.part >= 0}
     candidates = [remembered, *range(parts)] if 0 <= remembered < parts else range(parts)
     return next((part for part in candidates if part not in taken), None)
 
 
-def untrained_parts(parts: int, members: Iterable[Record]) -> list[range]:
+def untrained_parts(parts: int, members: Iterable[MemberEntry]) -> list[range]:
     """Return the parts that none of these members trains, as ranges: there may be 100,000."""
-    taken = {record.part for record in members if record.learner and 0 <= record.part < parts}
+    taken = {entry.part for entry in members if entry.learner and 0 <= entry.part < parts}
     bounds = [-1, *sorted(taken), parts]
     gaps = [range(before + 1, after) for before, after in itertools.pairwise(bounds)]
     return [gap for gap in gaps if gap]
 
 
-def must_yield(part: int, me: str, others: Iterable[Record]) -> bool:
+def must_yield(part: int, me: str, others: Iterable[MemberEntry]) -> bool:
     """Whether a live member with a lower id claims the same part."""
-    return any(record.part == part and record.peer_id < me for record in others)
+    return any(entry.part == part and entry.peer_id < me for entry in others)
 
 
 async def claim_part(

@@ -329,9 +329,9 @@ class Defaults:
             return ""
 
         def would_train(peer: str) -> bool:
-            record = local.overlay.members.get(peer)
+            entry = local.overlay.members.get(peer)
             # The table of a job that was added later has only that job's members.
-            has_learner = record is None or record.learner
+            has_learner = entry is None or entry.learner
             return has_learner and local.closed_group.admits(peer)
 
         return self._older_member(posted.job, counts=would_train)

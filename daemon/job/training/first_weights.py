@@ -40,7 +40,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import TrainState
 from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
-from overlay.wire.records import State as MemberState
+from overlay.wire.entries import State as MemberState
 
 LEADER_SINCE = 18  # the first protocol version that prefers the founder's weights
 # How long to wait for the founder's script. A guess at how long a script needs to load a pretrained
@@ -211,7 +211,7 @@ class FirstWeights:
             return reason
         # The founder is not awaited, so the lowest id wins. At first, wait for any live member with
         # a lower id. After LOWEST_ID_S, wait only for those whose scripts are attached.
-        live = {record.peer_id for record in overlay.members.live() if record.learner}
+        live = {entry.peer_id for entry in overlay.members.live() if entry.learner}
         others = ready if waited_s > LOWEST_ID_S else live
         return SILENT_WAIT if any(peer < self._me for peer in others) else None
 
@@ -239,9 +239,9 @@ class FirstWeights:
         overlay = self._local.overlay
         leader = self._leader
         learner_ids = {
-            member.record.peer_id
+            member.entry.peer_id
             for member in overlay.members.members()
-            if member.record.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
+            if member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
         # Do not wait for a founder that does not train, is blocked, or runs an older release.
         if leader is None or leader not in learner_ids or local.trust.blocks(leader):

@@ -70,7 +70,7 @@ def _has_partners(node: Node) -> bool:
     """Whether others have joined. The member table alone forgets those that are long absent."""
     first = node.catalogue.first
     has_sites = any(site != node.credentials.site for site in first.local.sites.held())
-    has_members = len(list(node.overlay.members.records())) > 1
+    has_members = len(list(node.overlay.members.entries())) > 1
     return has_sites or has_members or bool(first.authors.own_objection())
 
 

@@ -12,7 +12,7 @@ from overlay.identity.certificates import LIFETIME_S, certify
 from overlay.identity.keys import new_key
 from overlay.membership.signatures import MemberSigner
 from overlay.membership.table import FORGET_S
-from overlay.wire.records import Member, Record, State
+from overlay.wire.entries import Member, MemberEntry, State
 
 
 def absent_member(founder, name, state, *, lifetime_s=LIFETIME_S):
@@ -27,8 +27,8 @@ def absent_member(founder, name, state, *, lifetime_s=LIFETIME_S):
         lifetime_s=lifetime_s,
     )
     signer = MemberSigner(key, chain, mine.authority)
-    record = Record(signer.certified.peer_id, name, ("wss://127.0.0.1:1",), 1, True, -1)
-    return Member(signer.record(record), state)
+    record = MemberEntry(signer.certified.peer_id, name, ("wss://127.0.0.1:1",), 1, True, -1)
+    return Member(signer.entry(record), state)
 
 
 @pytest.mark.parametrize("is_former", [False, True])

@@ -9,7 +9,7 @@ from daemon.advice.failed_dials import examine_dials
 from overlay.machine.events import Dial
 from overlay.transport import websocket
 from overlay.transport.proxy import Failure, ProxyFailed
-from overlay.wire.records import State
+from overlay.wire.entries import State
 from tests.daemon.advice.test_absent_members import absent_member
 
 
@@ -44,8 +44,8 @@ async def test_the_cause_of_a_failed_dial_is_named(peers, monkeypatch, error, ca
         ]
         overlay.remember(members)
         for member in members:
-            await overlay._connector.dial(Dial(member.record.peer_id, member.record.addresses, 5.0))
+            await overlay._connector.dial(Dial(member.entry.peer_id, member.entry.addresses, 5.0))
         (finding,) = examine_dials(founder.node)
         assert finding.found.startswith("no link to north")
         assert cause in finding.found
-        assert overlay.dial_failures()[members[0].record.peer_id].may_be_off == may_be_off
+        assert overlay.dial_failures()[members[0].entry.peer_id].may_be_off == may_be_off

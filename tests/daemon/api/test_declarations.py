@@ -13,7 +13,7 @@ from cli.local.daemons import local_peer
 from daemon.api.methods import declared
 from daemon.config.settings import PrivacySettings
 from daemon.control.errors import Code
-from daemon.job.record.statements import Signed
+from daemon.job.provenance.statements import Signed
 from daemon.job.state.messages import STATES
 from daemon.job.state.round_result import IN_STATUS, STORED
 from gossipd.api.metrics import RoundFigures, RoundMetrics

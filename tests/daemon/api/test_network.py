@@ -25,7 +25,7 @@ from overlay.enrolment.protocol import Enrolled
 from overlay.enrolment.tickets import SECRET_BYTES, Ticket, read_ticket, write_ticket
 from overlay.identity.ids import spelled
 from overlay.membership.revocations import Revocations
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 from overlay.wire.revocation import MAX_REASON
 from tests.daemon.method_table import method_table
 
@@ -66,14 +66,14 @@ class World:
         """A member's node, as far as these methods see it."""
         mine = self.members[name]
         records = {
-            one.peer_id: one.signer().record(
-                Record(one.peer_id, f"{who}1", (ADDRESS,), 1, True, -1)
+            one.peer_id: one.signer().entry(
+                MemberEntry(one.peer_id, f"{who}1", (ADDRESS,), 1, True, -1)
             )
             for who, one in self.members.items()
         }
         table = SimpleNamespace(
             me=records[mine.peer_id],
-            records=lambda: list(records.values()),
+            entries=lambda: list(records.values()),
             get=records.get,
             relays=set(),
             former={},

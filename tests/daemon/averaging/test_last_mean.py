@@ -8,7 +8,7 @@ import torch
 import trio
 
 from daemon.storage import audit
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 from tests.daemon.averaging.callers import average, last_mean, members, together, with_arithmetic
 from tests.daemon.averaging.test_averages import intercept
 
@@ -152,9 +152,9 @@ async def test_the_owners_limit_bounds_what_is_kept_and_fetched(peers):
 @pytest.mark.parametrize("keeper", [0, 1])
 async def test_peers_without_learners_give_a_mean_to_a_stranger(peers, monkeypatch, keeper):
     def without_learner(*fields):
-        return msgspec.structs.replace(Record(*fields), learner=False)
+        return msgspec.structs.replace(MemberEntry(*fields), learner=False)
 
-    monkeypatch.setattr("tests.daemon.conftest.Record", without_learner)
+    monkeypatch.setattr("tests.daemon.conftest.MemberEntry", without_learner)
     async with peers() as start:
         group = await members(start, "ab", learner={"enabled": False})
         assert [link.data for link in group[0].overlay.links.values()] == [None]

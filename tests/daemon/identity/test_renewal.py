@@ -21,7 +21,7 @@ from overlay.identity.certificates import BACKDATED, Certified, read_chain
 from overlay.identity.ids import new_id
 from overlay.transport.tls import Tls
 from overlay.transport.websocket import Tcp
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 
 LIFETIME_S = 90.0
 BACK_S = BACKDATED.total_seconds()
@@ -56,7 +56,7 @@ class Peer:
 
     @staticmethod
     def record(credentials, *addresses):
-        return Record(credentials.peer_id, "x", addresses, 1, True, -1, credentials.chain)
+        return MemberEntry(credentials.peer_id, "x", addresses, 1, True, -1, credentials.chain)
 
     async def remember(self, revocations):
         if self.full:
@@ -309,7 +309,7 @@ def test_issuers_are_renewed_by_the_founder_and_members_by_all_of_them(certified
         Peer.record(issuer.credentials, "wss://i:1"),
         Peer.record(certified("j", "issuer").credentials, "wss://j:1"),
         Peer.record(certified("n").credentials, "wss://n:1"),
-        Record(new_id(), "without a certificate", ("wss://x:1",), 1, True, -1),
+        MemberEntry(new_id(), "without a certificate", ("wss://x:1",), 1, True, -1),
     ]
     issuer.records = member.records = everybody
     assert [way for _, way in issuers(issuer.overlay, "issuer")] == ["wss://founder:1"]

@@ -9,8 +9,8 @@ from daemon.storage.members import MemberKeeper
 from daemon.storage.store import Store, StoreFull
 from overlay.membership.signatures import MemberSigner
 from overlay.membership.table import FORGET_S, Membership
+from overlay.wire.entries import Fate, Member, MemberEntry, State
 from overlay.wire.messages import CONTROL, Heartbeat, Revoked
-from overlay.wire.records import Fate, Member, Record, State
 from tests.overlay.signed_network import SignedNetwork
 
 ME, A, B = "m" * 52, "a" * 52, "b" * 52
@@ -65,7 +65,7 @@ async def test_a_former_member_stays_one_over_restarts_until_it_is_back(store, t
     table.forget(1e9)
     await MemberKeeper(store).save(table, "n")
     keeper = MemberKeeper(store)
-    assert [member.record.peer_id for member in keeper.remembered(None)] == [B]
+    assert [member.entry.peer_id for member in keeper.remembered(None)] == [B]
     assert keeper.former() == [(Member(record(A), State.LEFT), pytest.approx(3 * FORGET_S, abs=60))]
     table.merge(record(A), 1e9)  # an old record: it is in the table again, and has still left
     await keeper.save(table, "n")
@@ -109,10 +109,10 @@ def founder(tmp_path):
 
 async def test_a_signed_record_is_remembered_with_its_certificate(store, table, founder):
     signer = founder.signer()
-    signed = signer.record(Record(founder.peer_id, "f", ("wss://f:1",), 3, True, -1))
+    signed = signer.entry(MemberEntry(founder.peer_id, "f", ("wss://f:1",), 3, True, -1))
     table.merge(signed, 0.0)
     await MemberKeeper(store).save(table, "n")
-    (found,) = [m.record for m in MemberKeeper(store).remembered(None) if m.record.chain]
+    (found,) = [m.entry for m in MemberKeeper(store).remembered(None) if m.entry.chain]
     assert found == signed
     assert signer.knows(found)
 

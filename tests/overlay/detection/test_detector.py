@@ -8,8 +8,8 @@ from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.table import Membership
 from overlay.membership.view import Knowledge
 from overlay.timing import PROFILES
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import Accusation
-from overlay.wire.records import Fate, State, Vote
 
 LAN = PROFILES["lan"]
 NETWORK = "n" * 52

@@ -31,7 +31,7 @@ from overlay.timing import Profile
 from overlay.transfer.data_link import FetchFailed
 from overlay.transport.tls import Tls, anonymous_context
 from overlay.transport.websocket import ConnectionLost, HandshakeFailed, open_unwrapping_nursery
-from overlay.wire.records import Record
+from overlay.wire.entries import MemberEntry
 from tests.overlay.authorities import Authority
 from tests.overlay.enrolment.test_protocol import SECRET, RecordingRegistrar, Streams
 
@@ -77,7 +77,7 @@ class World:
     async def start(self, member, listen):
         registrar = RecordingRegistrar(self.authority, member)
         opened = open_overlay(
-            Record(member.peer_id, "", (), 1, read_chain(member.chain).is_relay, -1),
+            MemberEntry(member.peer_id, "", (), 1, read_chain(member.chain).is_relay, -1),
             lambda overlay: Host(overlay, registrar),
             network_id=self.authority.network,
             listen=listen,

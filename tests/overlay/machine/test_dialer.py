@@ -10,7 +10,7 @@ from overlay.machine.dialer import MAX_CHECKS, Dialler
 from overlay.machine.events import Dial
 from overlay.membership.table import Membership
 from overlay.timing import PROFILES
-from overlay.wire.records import Fate, State
+from overlay.wire.entries import Fate, State
 
 LAN = PROFILES["lan"]
 SEED = "ws://seed:1"

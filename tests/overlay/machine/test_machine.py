@@ -25,8 +25,8 @@ from overlay.machine.machine import MAX_GUESTS
 from overlay.membership.view import Report
 from overlay.timing import PROFILES
 from overlay.topology.mixing_graph import Choice
+from overlay.wire.entries import Fate, Member, State, Vote
 from overlay.wire.messages import CONTROL, Accusation, Heartbeat, News, SyncPage, SyncRequest
-from overlay.wire.records import Fate, Member, State, Vote
 from tests.overlay.one_machine import link, linked, make_machine, of, reported, sent
 from tests.overlay.words import fated, proven, subject_and_liar, told, witnessed
 

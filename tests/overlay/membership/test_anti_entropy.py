@@ -6,8 +6,8 @@ from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.table import FORGET_S, Membership
 from overlay.membership.view import Knowledge
 from overlay.timing import PROFILES
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import BUCKETS, CONTROL, MAX_CONTROL_BYTES, SyncPage, SyncRequest
-from overlay.wire.records import Fate, State, Vote
 
 LAN = PROFILES["lan"]
 NOW = 100.0
@@ -117,7 +117,7 @@ def test_a_newcomer_never_takes_one_of_many_dead_members_for_alive(side, death):
     for page in asked.repair.answer(NEWCOMER):
         assert len(CONTROL.encode(page)) <= MAX_CONTROL_BYTES
         newcomer.repair.learn(page, "link", NOW)
-    assert (newcomer.table.live_count, len(newcomer.table.records())) == (4, 400)
+    assert (newcomer.table.live_count, len(newcomer.table.entries())) == (4, 400)
     assert newcomer.reported() == ["member.joined"] * 3
 
 

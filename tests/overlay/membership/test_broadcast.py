@@ -8,20 +8,20 @@ from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.certificates import MAX_CERTIFICATE_BYTES
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES
 from overlay.membership.broadcast import (
+    ENTRIES_PER_PAGE,
+    ENTRY_BURST,
+    ENTRY_INTERVAL_S,
     ITEMS_PER_PAGE,
     KIND_BYTES,
     MAX_DELAY,
-    RECORD_BURST,
-    RECORD_INTERVAL_S,
-    RECORDS_PER_PAGE,
     Outbox,
+    entry_bytes,
     fate_bytes,
     pages,
-    record_bytes,
     revocation_pages,
 )
+from overlay.wire.entries import MAX_INCARNATION, MAX_NAME, MAX_VOTES, Fate, State, Vote
 from overlay.wire.messages import CONTROL, MAX_CONTROL_BYTES, Accusation, News, Revoked, SyncPage
-from overlay.wire.records import MAX_INCARNATION, MAX_NAME, MAX_VOTES, Fate, State, Vote
 from overlay.wire.revocation import MAX_REASON, Revocation
 
 pytestmark = pytest.mark.quick
@@ -172,13 +172,13 @@ def test_the_largest_records_fit_a_page_of_a_table(member):
 
 
 def test_a_page_has_a_maximum_number_of_records(member):
-    records = [member(number) for number in range(2 * RECORDS_PER_PAGE + 5)]
+    records = [member(number) for number in range(2 * ENTRIES_PER_PAGE + 5)]
     cut = pages(records)
-    assert [len(page.records) for page in cut] == [RECORDS_PER_PAGE, RECORDS_PER_PAGE, 5]
+    assert [len(page.records) for page in cut] == [ENTRIES_PER_PAGE, ENTRIES_PER_PAGE, 5]
 
 
 def test_records_come_before_the_fates_about_them(member, fate):
-    records = [member(number) for number in range(RECORDS_PER_PAGE + 1)]
+    records = [member(number) for number in range(ENTRIES_PER_PAGE + 1)]
     first, second = pages(records, [fate(0)], [])
     assert (first.fates, second.fates) == ((), (fate(0),))
 
@@ -202,8 +202,8 @@ def test_the_size_of_a_record_is_never_underestimated(member, addresses, **field
     record = member(0, addresses=tuple(addresses), **fields)
     empty = len(CONTROL.encode(SyncPage((), ())))
     size = len(CONTROL.encode(SyncPage((record,), ()))) - empty
-    assert size <= record_bytes(record) <= size + 24 + 2 * len(addresses)
-    assert record_bytes(record) <= 2 * KIND_BYTES
+    assert size <= entry_bytes(record) <= size + 24 + 2 * len(addresses)
+    assert entry_bytes(record) <= 2 * KIND_BYTES
 
 
 # When.
@@ -212,7 +212,7 @@ def test_the_size_of_a_record_is_never_underestimated(member, addresses, **field
 def test_without_news_no_flush_is_due(outbox, member):
     assert outbox.due_at() == math.inf
     assert outbox.flush(["a"], 5.0) == []
-    outbox.add_record(member(1), "")
+    outbox.add_entry(member(1), "")
     outbox.flush(["a"], 6.0)
     assert outbox.due_at() == math.inf
 
@@ -221,7 +221,7 @@ def test_without_news_no_flush_is_due(outbox, member):
 def test_after_a_pause_news_is_sent_at_once(outbox, member, fate, saw, revocation, kind):
     match kind:
         case "record":
-            outbox.add_record(member(1), "a")
+            outbox.add_entry(member(1), "a")
         case "fate":
             outbox.add_fates([fate(1)], "a")
         case "accusations":
@@ -253,7 +253,7 @@ def test_the_next_flush_waits_longer_after_a_large_batch(
 
 
 def test_all_news_is_sent_once_to_every_link(outbox, member, fate, saw):
-    outbox.add_record(member(1), "")
+    outbox.add_entry(member(1), "")
     outbox.add_fates([fate(2), fate(3, State.SUSPECT)], "")
     outbox.add_accusations([saw(4, 5)], "")
     everything = ((member(1),), (fate(2), fate(3, State.SUSPECT)), (saw(4, 5),))
@@ -267,7 +267,7 @@ def test_a_message_is_news(outbox, fate):
 
 
 def test_news_is_not_sent_back_to_its_source(outbox, member, fate, saw):
-    outbox.add_record(member(1), "a")
+    outbox.add_entry(member(1), "a")
     outbox.add_fates([fate(2)], "b")
     outbox.add_accusations([saw(3, 4)], "a")
     outbox.add_accusations([saw(5, 6)], "b")
@@ -284,7 +284,7 @@ def test_a_link_without_news_gets_no_message(outbox, fate):
 
 
 def test_the_source_of_a_fate_still_gets_the_waiting_record(outbox, member, fate):
-    outbox.add_record(member(1), "a")
+    outbox.add_entry(member(1), "a")
     outbox.add_fates([fate(1)], "b")
     for link, (records, fates, _) in told(outbox, "b", "c", "d").items():
         assert records == (member(1),), link
@@ -293,7 +293,7 @@ def test_the_source_of_a_fate_still_gets_the_waiting_record(outbox, member, fate
 
 def test_a_refutation_replaces_the_suspicion(outbox, member, fate):
     outbox.add_fates([fate(1, State.SUSPECT)], "a")
-    outbox.add_record(member(1, incarnation=2), "b")
+    outbox.add_entry(member(1, incarnation=2), "b")
     assert told(outbox, "a", "b", "c") == {
         "a": ((member(1, incarnation=2),), (), ()),
         "b": ((), (), ()),
@@ -304,14 +304,14 @@ def test_a_refutation_replaces_the_suspicion(outbox, member, fate):
 def test_an_older_record_does_not_replace_a_fate(outbox, member, fate):
     """It refutes nothing: the fate is still valid and must be sent."""
     outbox.add_fates([fate(1, State.DEAD, incarnation=3)], "a")
-    outbox.add_record(member(1, incarnation=2), "a")
+    outbox.add_entry(member(1, incarnation=2), "a")
     (_, fates, _) = told(outbox, "b")["b"]
     assert fates == (fate(1, State.DEAD, incarnation=3),)
 
 
 def test_a_newer_record_replaces_the_older_one_and_is_sent_to_its_source(outbox, member):
-    outbox.add_record(member(1), "a")
-    outbox.add_record(member(1, incarnation=2), "b")
+    outbox.add_entry(member(1), "a")
+    outbox.add_entry(member(1, incarnation=2), "b")
     assert told(outbox, "a", "b") == {
         "a": ((member(1, incarnation=2),), (), ()),
         "b": ((), (), ()),
@@ -323,24 +323,24 @@ def test_a_member_that_changes_its_record_all_the_time_is_passed_on_once_a_secon
     sent, now = [], 0.0
     for change in range(1, 2001):
         now = change / 100
-        outbox.add_record(member(3, incarnation=change), "")
+        outbox.add_entry(member(3, incarnation=change), "")
         if now >= outbox.due_at():
             sent += [(now, news.records[0]) for _, news in outbox.flush(["a"], now)]
-    assert RECORD_BURST <= len(sent) <= RECORD_BURST + 20 / RECORD_INTERVAL_S + 1
+    assert ENTRY_BURST <= len(sent) <= ENTRY_BURST + 20 / ENTRY_INTERVAL_S + 1
     now = outbox.due_at()
-    assert now < 20 + 2 * RECORD_INTERVAL_S
+    assert now < 20 + 2 * ENTRY_INTERVAL_S
     [(_, news)] = outbox.flush(["a"], now)
     assert news.records[0].incarnation == 2000
     assert outbox.due_at() == math.inf
 
 
 def test_a_record_does_not_wait_if_its_member_died(outbox, member, fate):
-    for change in range(1, 2 * RECORD_BURST):
-        outbox.add_record(member(3, incarnation=change), "")
+    for change in range(1, 2 * ENTRY_BURST):
+        outbox.add_entry(member(3, incarnation=change), "")
         outbox.flush(["a"], change * INTERVAL_S)
-    outbox.add_record(member(3, incarnation=500), "")
+    outbox.add_entry(member(3, incarnation=500), "")
     outbox.add_fates([fate(3, incarnation=500)], "")
-    [(_, news)] = outbox.flush(["a"], 2 * RECORD_BURST * INTERVAL_S)
+    [(_, news)] = outbox.flush(["a"], 2 * ENTRY_BURST * INTERVAL_S)
     assert (news.records, news.fates) == (
         (member(3, incarnation=500),),
         (fate(3, incarnation=500),),
@@ -348,12 +348,12 @@ def test_a_record_does_not_wait_if_its_member_died(outbox, member, fate):
 
 
 def test_other_news_does_not_wait_for_a_record_that_changes_all_the_time(outbox, member, fate):
-    for change in range(1, 2 * RECORD_BURST):
-        outbox.add_record(member(3, incarnation=change), "")
+    for change in range(1, 2 * ENTRY_BURST):
+        outbox.add_entry(member(3, incarnation=change), "")
         outbox.flush(["a"], change * INTERVAL_S)
-    now = 2 * RECORD_BURST * INTERVAL_S
-    outbox.add_record(member(3, incarnation=500), "")
-    outbox.add_record(member(4), "")
+    now = 2 * ENTRY_BURST * INTERVAL_S
+    outbox.add_entry(member(3, incarnation=500), "")
+    outbox.add_entry(member(4), "")
     outbox.add_fates([fate(5)], "")
     assert outbox.due_at() <= now
     [(_, news)] = outbox.flush(["a"], now)

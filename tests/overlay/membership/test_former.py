@@ -6,7 +6,7 @@ from overlay.identity.certificates import LIFETIME_S, certify
 from overlay.membership import former
 from overlay.membership.former import FormerMembers
 from overlay.membership.table import FORGET_S, Membership
-from overlay.wire.records import Fate, Member, State
+from overlay.wire.entries import Fate, Member, State
 
 
 def test_a_former_member_is_kept_while_a_renewed_certificate_could_be_valid(network):

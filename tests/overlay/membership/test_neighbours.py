@@ -6,7 +6,7 @@ from overlay.membership.neighbours import MEMBERSHIP_RINGS, Neighbourhood
 from overlay.membership.table import Membership
 from overlay.topology.mixing_graph import Choice
 from overlay.topology.rings import Rings
-from overlay.wire.records import Fate, State
+from overlay.wire.entries import Fate, State
 
 pytestmark = pytest.mark.quick
 

@@ -7,7 +7,7 @@ from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.participants import Participants
 from overlay.membership.table import FORGET_S, Membership
 from overlay.topology.mixing_graph import Choice
-from overlay.wire.records import Fate, State
+from overlay.wire.entries import Fate, State
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 from overlay.identity.certificates import read_chain
 from overlay.identity.ids import SIGNATURE_BYTES
 from overlay.membership.signatures import Forged, MemberSigner, NoSigner
-from overlay.wire.records import Fate, State, Vote
+from overlay.wire.entries import Fate, State, Vote
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def test_a_changed_record_is_forged(me, other, changes):
 
 
 def test_a_record_with_anothers_certificate_is_forged(me, other):
-    stolen = other.signer.record(me.record)  # signed by other, with other's chain
+    stolen = other.signer.entry(me.record)  # signed by other, with other's chain
     with pytest.raises(Forged):
         me.signer.knows(stolen)
     for chain in (other.chain, (), other.chain[:1]):
@@ -61,7 +61,7 @@ def test_a_stolen_id_is_forged(network, signed, me, other):
     """The right authority's certificate with another key, which signs in the name of `me`."""
     thief = msgspec.structs.replace(other.record, peer_id=me.id, name="me")
     with pytest.raises(Forged):
-        me.signer.knows(other.signer.record(thief))
+        me.signer.knows(other.signer.entry(thief))
 
 
 def test_a_record_of_another_network_is_forged(me, foreigner):
@@ -82,7 +82,7 @@ def test_a_renewed_certificate_is_used_from_then_on(network, me):
     newer = network.person("me", "issuer")
     newer_chain = network.person("me").chain
     signer.renew(newer_chain)
-    assert signer.record(me.record).chain == newer_chain
+    assert signer.entry(me.record).chain == newer_chain
     assert newer.chain != newer_chain
 
 
@@ -135,7 +135,7 @@ def test_only_revocations_by_those_who_may_are_accepted(network, me, other):
 
 def test_plain_links_believe_every_word_and_revoke_nobody(network, member, id_of):
     signer = NoSigner(id_of(0))
-    assert signer.record(member(0)) == member(0)
+    assert signer.entry(member(0)) == member(0)
     assert signer.knows(member(1))
     assert signer.accusation(id_of(1), 1, True) == b""
     assert signer.goodbye(3) == (Vote(id_of(0), 3, True, b""),)

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from overlay.membership.digests import part_of
 from overlay.membership.duplicates import ANSWER_S, KEPT_S, LEAP
 from overlay.membership.table import FORGET_S, MAX_HEARD_INCARNATION, Change, Membership
+from overlay.wire.entries import MAX_INCARNATION, Fate, Member, State
 from overlay.wire.messages import BUCKETS
-from overlay.wire.records import MAX_INCARNATION, Fate, Member, State
 from overlay.wire.revocation import LONGEST_S, PERIOD_S, Revocation
 
 pytestmark = pytest.mark.quick
@@ -21,7 +21,7 @@ FATES = (State.SUSPECT, State.DEAD, State.LEFT)
 def dead(table):
     """The ids of the dead members in a table, the earliest death first."""
     absent = [member for member, _ in table.absent() if member.state is State.DEAD]
-    return [member.record.peer_id for member in absent if table.get(member.record.peer_id)]
+    return [member.entry.peer_id for member in absent if table.get(member.entry.peer_id)]
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def told(member, said, *, known=(1, 2, 3)):
 
 def pour(source, target, now=0.0):
     """Everything one table holds is told to another one."""
-    for record in source.records():
+    for record in source.entries():
         target.merge(record, now)
         held = source.fate(record.peer_id)
         if held is not None:
@@ -132,17 +132,17 @@ def test_digests_are_equal_just_when_the_same_lives_are_live(member, one, two):
 def test_all_views_of_the_table_agree(member, said):
     table = told(member, said)
     for row in table.members():
-        peer = row.record.peer_id
+        peer = row.entry.peer_id
         assert table.state(peer) is row.state
-        assert table.get(peer) == row.record
+        assert table.get(peer) == row.entry
         assert table.is_live(peer) is row.is_live
-        assert table.live_record(peer) == (row.record if row.is_live else None)
+        assert table.live_entry(peer) == (row.entry if row.is_live else None)
         assert (table.fate(peer) is None) is (row.state is State.ALIVE)
-    assert [row.record for row in table.members() if row.is_live] == table.live()
+    assert [row.entry for row in table.members() if row.is_live] == table.live()
     assert sorted(table.live_ids()) == [record.peer_id for record in table.live()]
     assert len(table.live()) == table.live_count
     assert set(dead(table)) == {
-        row.record.peer_id for row in table.members() if row.state is State.DEAD
+        row.entry.peer_id for row in table.members() if row.state is State.DEAD
     }
 
 
@@ -156,11 +156,11 @@ def test_changes_tell_all_that_happened_to_the_live_view(member, said):
         else:
             change = table.judge(Fate(member(number).peer_id, incarnation, state), 0.0)
         if change is not None:
-            assert change.state is table.state(change.record.peer_id)
-            assert change.record == table.get(change.record.peer_id)
-            assert change.is_live is table.is_live(change.record.peer_id)
-            live |= {change.record.peer_id} if change.appeared else set()
-            live -= {change.record.peer_id} if change.vanished else set()
+            assert change.state is table.state(change.entry.peer_id)
+            assert change.entry == table.get(change.entry.peer_id)
+            assert change.is_live is table.is_live(change.entry.peer_id)
+            live |= {change.entry.peer_id} if change.appeared else set()
+            live -= {change.entry.peer_id} if change.vanished else set()
         assert live == set(table.live_ids())
 
 
@@ -277,9 +277,9 @@ def test_just_the_parts_with_other_live_members_differ(member, mine, theirs):
     assert differing == other.differing(one.digests)
     # What is in those parts is what mends the difference.
     for row in one.parts(differing):
-        other.merge(row.record, 0.0)
+        other.merge(row.entry, 0.0)
     for row in other.parts(other.differing(one.digests)):
-        one.merge(row.record, 0.0)
+        one.merge(row.entry, 0.0)
     assert one.digests == other.digests
 
 
@@ -288,13 +288,13 @@ def test_every_member_is_in_one_part_and_all_parts_are_used(table, member, fate)
         table.merge(member(number), 0.0)
     table.judge(fate(5, 1, State.LEFT), 0.0)
     parts = [table.parts([number]) for number in range(BUCKETS)]
-    assert sorted((row for part in parts for row in part), key=lambda row: row.record.peer_id) == (
+    assert sorted((row for part in parts for row in part), key=lambda row: row.entry.peer_id) == (
         table.members()
     )
-    assert all(part_of(r.record.peer_id) == n for n, part in enumerate(parts) for r in part)
+    assert all(part_of(r.entry.peer_id) == n for n, part in enumerate(parts) for r in part)
     assert all(len(part) < 40 for part in parts)
     assert all(parts)
-    assert table.parts([3, 9]) == sorted(parts[3] + parts[9], key=lambda row: row.record.peer_id)
+    assert table.parts([3, 9]) == sorted(parts[3] + parts[9], key=lambda row: row.entry.peer_id)
 
 
 @pytest.mark.parametrize(
@@ -379,7 +379,7 @@ def test_the_highest_word_that_is_heard_leaves_room_to_rise(table, fate):
 def test_a_change_of_mine_comes_under_the_next_incarnation(table, member):
     before = table.digest
     change = table.update_me(part=4, name="new")
-    assert change.record == table.me == member(0, incarnation=2, part=4, name="new")
+    assert change.entry == table.me == member(0, incarnation=2, part=4, name="new")
     assert table.digest != before
 
 
@@ -550,7 +550,7 @@ def test_rows_are_records_with_their_states_in_the_order_of_the_ids(table, membe
     table.judge(fate(2, 1, State.LEFT), 0.0)
     rows = [Member(member(0), State.ALIVE), Member(member(1), State.SUSPECT)]
     rows.append(Member(member(2), State.LEFT))
-    assert table.members() == sorted(rows, key=lambda row: row.record.peer_id)
+    assert table.members() == sorted(rows, key=lambda row: row.entry.peer_id)
 
 
 # The revoked.

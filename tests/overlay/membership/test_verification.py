@@ -6,8 +6,8 @@ import pytest
 from overlay.membership.signatures import Forged, MemberSigner
 from overlay.membership.table import Membership
 from overlay.membership.verification import believed
+from overlay.wire.entries import Fate, State, Vote
 from overlay.wire.messages import BUCKETS, Heartbeat, News, Revoked, SyncPage, SyncRequest
-from overlay.wire.records import Fate, State, Vote
 
 
 @pytest.fixture
@@ -65,8 +65,8 @@ def test_a_forged_record_costs_the_link(people, hear, paged):
         msgspec.structs.replace(people[5].record, name="other"),
         msgspec.structs.replace(people[5].record, chain=people[4].chain),
         msgspec.structs.replace(people[5].record, chain=(), signature=b""),
-        people[4].signer.record(msgspec.structs.replace(people[5].record)),
-        people[4].signer.record(msgspec.structs.replace(people[2].record, incarnation=9)),
+        people[4].signer.entry(msgspec.structs.replace(people[5].record)),
+        people[4].signer.entry(msgspec.structs.replace(people[2].record, incarnation=9)),
     ):
         with pytest.raises(Forged):
             hear(paged([forged]))

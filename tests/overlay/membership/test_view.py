@@ -5,8 +5,8 @@ from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.table import FORGET_S, Change, Membership
 from overlay.membership.view import Knowledge
 from overlay.timing import PROFILES
+from overlay.wire.entries import Fate, Member, State
 from overlay.wire.messages import Revoked
-from overlay.wire.records import Fate, Member, State
 from overlay.wire.revocation import Revocation
 
 NETWORK = "n" * 52
@@ -178,7 +178,7 @@ def test_an_older_life_of_mine_is_no_doubt(known, member):
 def test_describing_myself_is_told(known, changes, member):
     known.describe_me(0.0, part=3)
     assert told(known, "a") == {"a": ((member(0, incarnation=2, part=3),), ())}
-    assert [change.record.part for change in changes] == [3]
+    assert [change.entry.part for change in changes] == [3]
     assert reported(known) == []
 
 
@@ -200,7 +200,7 @@ def test_an_earlier_lifes_table_is_taken_in_without_a_word(known, changes, membe
         Member(member(4), State.LEFT),
     ]
     known.remember(rows, 7.0)
-    ids = [row.record.peer_id for row in rows]
+    ids = [row.entry.peer_id for row in rows]
     states = [known.table.state(peer) for peer in ids]
     assert states == [State.ALIVE, State.ALIVE, State.DEAD, State.LEFT]
     assert known.graph.wanted == set(ids[:2])

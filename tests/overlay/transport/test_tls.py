@@ -16,8 +16,8 @@ from overlay.timing import PROFILES
 from overlay.transport import tls
 from overlay.transport.tls import Tls, anonymous_context, tls_handshake
 from overlay.transport.websocket import HANDSHAKE_S, HandshakeFailed, Tcp, open_client
+from overlay.wire.entries import Member, MemberEntry, State
 from overlay.wire.messages import CONTROL_PATH, DATA_PATH, ENROL_PATH, MAX_CONTROL_BYTES
-from overlay.wire.records import Member, Record, State
 from tests.overlay.authorities import Authority
 from tests.overlay.memory_network import RecordingListener, RunningPeer
 
@@ -180,7 +180,7 @@ async def peer(authority, owner, *, remembered=(), registrar=None):
     """The overlay of the member `owner`, with a recording listener."""
     listener = RecordingListener()
     async with open_overlay(
-        Record(owner.peer_id, "somebody", (), 1, False, -1),
+        MemberEntry(owner.peer_id, "somebody", (), 1, False, -1),
         lambda overlay: RunningPeer(overlay, listener, None, registrar),
         network_id=authority.network,
         listen="127.0.0.1:0",
@@ -266,7 +266,7 @@ def test_another_peer_than_dialled_gets_a_link_only_if_it_is_not_known_as_live(
     async def main():
         async with peer(authority, two) as second:
             signer = MemberSigner(away.key, away.chain, authority.certificate)
-            record = signer.record(Record(away.peer_id, "a", (second.address,), 1, False, -1))
+            record = signer.entry(MemberEntry(away.peer_id, "a", (second.address,), 1, False, -1))
             known = [Member(record, State.ALIVE)]
             async with peer(authority, one, remembered=known) as first:
                 await until(lambda: first.links)

@@ -10,8 +10,16 @@ from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.ids import MAX_CHAIN, new_id
 from overlay.wire import messages as wire
 from overlay.wire.codec import WireError
+from overlay.wire.entries import (
+    MAX_INCARNATION,
+    MAX_NAME,
+    MAX_VOTES,
+    Fate,
+    MemberEntry,
+    State,
+    Vote,
+)
 from overlay.wire.messages import BUCKETS, MAX_SAID_S, Candidacy
-from overlay.wire.records import MAX_INCARNATION, MAX_NAME, MAX_VOTES, Fate, Record, State, Vote
 from overlay.wire.revocation import MAX_REASON, Revocation
 
 ALPHABET = "abcdefghijklmnopqrstuvwxyz234567"
@@ -28,7 +36,7 @@ signatures = st.just(b"") | st.binary(min_size=64, max_size=64)
 chains = st.lists(st.binary(max_size=40), max_size=MAX_CHAIN).map(tuple)
 votes = st.builds(Vote, ids, incarnations, st.booleans(), signatures)
 records = st.builds(
-    Record,
+    MemberEntry,
     peer_id=ids,
     name=texts.filter(str.isprintable),
     addresses=st.lists(texts, max_size=MAX_ADDRESSES).map(tuple),
@@ -347,11 +355,11 @@ def test_what_was_read_is_of_the_same_kinds_as_what_was_written(member, id_of):
     assert type(read.fates[0]) is Fate
     assert read.fates[0].state is State.DEAD
     assert type(read.accusations[0]) is wire.Accusation
-    assert type(read.records[0]) is Record
+    assert type(read.records[0]) is MemberEntry
     assert type(read.records[0].addresses) is tuple
 
 
-LATER = Record("a" * 52, "later", (), 1, True, -1)
+LATER = MemberEntry("a" * 52, "later", (), 1, True, -1)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ import pytest
 
 from overlay.addresses import MAX_ADDRESSES
 from overlay.identity.ids import MAX_CHAIN, SIGNATURE_BYTES, is_id, new_id, short
-from overlay.wire.records import (
+from overlay.wire.entries import (
     GRAVITY,
     MAX_INCARNATION,
     MAX_NAME,

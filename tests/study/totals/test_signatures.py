@@ -6,8 +6,8 @@ import random
 import msgspec
 import pytest
 
-from daemon.job.record.sealing import NotVerified
-from daemon.job.record.statements import NOTICE, Signed
+from daemon.job.provenance.sealing import NotVerified
+from daemon.job.provenance.statements import NOTICE, Signed
 from daemon.job.state.topics import TOTALS
 from gossipd_study.report.signatures import who_signed
 from gossipd_study.totals.group import SiteState

@@ -10,7 +10,7 @@ from daemon.catalogue import Terms
 from daemon.job.posting import notices
 from daemon.job.posting.notice_table import notice_id
 from daemon.job.posting.notice_transfer import OLDER_PER_S, PAGE_BYTES, PATIENCE_S, REPEAT_S
-from daemon.job.record.statements import NOTICE
+from daemon.job.provenance.statements import NOTICE
 from daemon.job.state.messages import (
     MAX_OFFERED,
     NOTES,

@@ -30,7 +30,14 @@ from typing import IO, Annotated, Any
 
 import msgspec
 
-from daemon.job.record.statements import MAX_SIGNED_SITES, NOTICE, TOPIC, Record, ShortText, Signed
+from daemon.job.provenance.statements import (
+    MAX_SIGNED_SITES,
+    NOTICE,
+    TOPIC,
+    Provenance,
+    ShortText,
+    Signed,
+)
 from gossipd.system.files import whole_file
 from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES
 from learner.metadata.model_hash import model_sha256
@@ -58,7 +65,7 @@ SEAL_AT = PREFIX_BYTES + len(BEFORE_SEAL)
 SEAL_BYTES = 2 * (32 + SIGNATURE_BYTES)
 PIECE_BYTES = 1 << 20
 
-NO_RECORD = (
+NO_PROVENANCE = (
     "it has no provenance: it is damaged, of gossipd before 0.3, or no model of a run. A site can"
     " export a run's model again: gossipctl model export FILE RUN"
 )
@@ -93,7 +100,7 @@ class Verified:
     """The result of verifying a file.
 
     - `model_sha256`: the hash of the file's tensors. It can differ from the hash of the run's final
-      model, which is in `record`.
+      model, which is in `provenance`.
     - `network`: the network's id.
     - `exporter`: the member that signed the file.
 
@@ -102,18 +109,18 @@ class Verified:
     """
 
     model_sha256: str
-    record: Record
+    provenance: Provenance
     network: str
     exporter: Certified | None
 
 
-def seal(path: Path, record: Record, signer: Signer) -> int:
+def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
     """Put a record into an exported file and sign it, atomically. Returns the file's size in bytes.
     Raises OSError, and ValueError for a file that is not safetensors."""
     # Sign an empty statement, only to get this peer's certificate chain.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
-        FORMAT, signer.authority, chain, record.run, record.model_sha256, record.signed
+        FORMAT, signer.authority, chain, provenance.run, provenance.model_sha256, provenance.signed
     )
     temporary_path = path.with_name(f".{path.name[:200]}.sealed")
     # The source closes first, since Windows cannot replace an open file.
@@ -148,7 +155,7 @@ def verify(path: Path) -> Verified:
         # follows.
         beginning = file.read(SEAL_AT + SEAL_BYTES)
         if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
-            raise NotVerified(NO_RECORD)
+            raise NotVerified(NO_PROVENANCE)
         seal_text = beginning[SEAL_AT:].decode("latin-1")
         digest = _file_sha256(file)
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
@@ -164,10 +171,10 @@ def verify(path: Path) -> Verified:
                 )
             enclosed = msgspec.json.decode(text, type=Enclosed)
             network, exporter = _check(enclosed, digest, bytes.fromhex(seal_text[len(digest) :]))
-            record = Record(enclosed.run, enclosed.model_sha256, enclosed.signed)
+            provenance = Provenance(enclosed.run, enclosed.model_sha256, enclosed.signed)
             # Called only to decode every statement; an invalid statement raises an error.
-            record.to_json()
-            return Verified(_tensors_sha256(file, header), record, network, exporter)
+            provenance.to_json()
+            return Verified(_tensors_sha256(file, header), provenance, network, exporter)
         except (BadCertificate, ValueError, KeyError, TypeError, OverflowError, RecursionError):
             raise NotVerified(f"its provenance or its header is not valid, so {CHANGED}") from None
 

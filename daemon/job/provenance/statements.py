@@ -1,6 +1,6 @@
 """Defines the evidence of who has trained a model. Each site signs a `Statement` about its own part
-in a run, and the statements of all sites make the run's `Record`. Reports and exported models show
-it; `posting.record_keeper` collects it.
+in a run, and the statements of all sites make the run's `Provenance`. Reports and exported models
+show it; `posting.record_keeper` collects it.
 
 Terms:
 - a *run* is one training of a job. It can *continue* the model of an earlier run, and then
@@ -8,9 +8,9 @@ Terms:
 - a *site* is an institution that trains. It runs a *member* (a daemon), which can be replaced over
   time;
 - a `Part` summarizes what one site has contributed to a model;
-- a *gap* is a reason why a `Record` may not name all contributors (see GAPS);
+- a *gap* is a reason why a `Provenance` may not name all contributors (see GAPS);
 - the fields `records` and `held_out` count examples in the data, and have nothing to do with
-  `Record`;
+  `Provenance`;
 - ε and δ are the parameters of differential privacy.
 
 Rules kept here:
@@ -203,7 +203,7 @@ def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]
 
 
 @dataclass(frozen=True, slots=True)
-class Record:
+class Provenance:
     """The statements of all sites in a run's model.
 
     `model_sha256` is the hash of the final model at the peer that holds this record; '' if the run

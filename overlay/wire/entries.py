@@ -1,9 +1,9 @@
 """Defines the entries of the member table, which peers also send to each other: records and fates.
 
-A `Record` describes a member. The member writes and signs it itself. A `Fate` is the member's state
-if it is not alive. A suspect or dead member's fate carries *votes*: the signed accusations of its
-*observers*, the neighbours that watch its heartbeats. The fate of a member that has left carries
-its own signature. Records and fates are separate, so that the news of a death is short. The
+A `MemberEntry` describes a member. The member writes and signs it itself. A `Fate` is the member's
+state if it is not alive. A suspect or dead member's fate carries *votes*: the signed accusations of
+its *observers*, the neighbours that watch its heartbeats. The fate of a member that has left
+carries its own signature. Records and fates are separate, so that the news of a death is short. The
 *incarnation* is a counter with which a member refutes a suspicion. A *revoked* member was excluded
 from the network.
 
@@ -50,7 +50,7 @@ class State(enum.StrEnum):
 GRAVITY = {State.ALIVE: 0, State.SUSPECT: 1, State.DEAD: 2, State.LEFT: 3, State.REVOKED: 4}
 
 
-class Record(Packed, frozen=True):
+class MemberEntry(Packed, frozen=True):
     """A member's description of itself.
 
     - `addresses` are dialled in order. Each is `wss://host:port`, or `relay://MEMBER` for another
@@ -195,7 +195,7 @@ class Fate(Packed, frozen=True):
 class Member:
     """A row of the member table."""
 
-    record: Record
+    entry: MemberEntry
     state: State
 
     @property

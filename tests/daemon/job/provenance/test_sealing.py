@@ -8,8 +8,8 @@ import safetensors.torch
 import torch
 
 from cli.gossipctl import main
-from daemon.job.record.sealing import FORMAT, NotVerified, seal, verify
-from daemon.job.record.statements import NOTICE, TOPIC, Part, Record, Signed, Statement
+from daemon.job.provenance.sealing import FORMAT, NotVerified, seal, verify
+from daemon.job.provenance.statements import NOTICE, TOPIC, Part, Provenance, Signed, Statement
 from learner.model import checkpoint
 from overlay.membership.signatures import MemberSigner, NoSigner
 from tests.overlay.authorities import Authority
@@ -42,7 +42,7 @@ def signed(signer, *, peer="", run=RUN, **said):
 
 
 @pytest.fixture
-def record(signers, model):
+def provenance(signers, model):
     final, gone = checkpoint.sha256(model), Part(name="c", peer="c", records=9, rounds=2)
     statements = (
         signed(signers[0], name="a", records=40, is_exact=True, rounds=3, model_sha256=final),
@@ -50,15 +50,20 @@ def record(signers, model):
             signers[1], name="b\x1b[2J", records=64, rounds=1, continues="0-0", inherited=(gone,)
         ),
     )
-    return Record(RUN, final, statements)
+    return Provenance(RUN, final, statements)
 
 
 @pytest.mark.study
-def test_verify_names_the_network_the_sites_and_the_inherited_ones(file, record, signers, capsys):
-    seal(file, record, signers[0])
+def test_verify_names_the_network_the_sites_and_the_inherited_ones(
+    file, provenance, signers, capsys
+):
+    seal(file, provenance, signers[0])
     assert main(["verify", str(file), "--json"]) == 0
     found = json.loads(capsys.readouterr().out)
-    assert (found["network"], found["model_sha256"]) == (signers[0].network, record.model_sha256)
+    assert (found["network"], found["model_sha256"]) == (
+        signers[0].network,
+        provenance.model_sha256,
+    )
     assert [(one["records"], one["rounds"]) for one in found["sites"]] == [(40, 3), (64, 1)]
     assert ([one["name"] for one in found["inherited"]], found["signed_by"]) == (["c"], ["a"])
     assert main(["verify", str(file)]) == 0
@@ -67,10 +72,10 @@ def test_verify_names_the_network_the_sites_and_the_inherited_ones(file, record,
     assert "\x1b" not in text
 
 
-def test_a_sealed_file_is_safetensors_with_all_that_it_had(file, record, signers, model):
-    seal(file, record, signers[0])
+def test_a_sealed_file_is_safetensors_with_all_that_it_had(file, provenance, signers, model):
+    seal(file, provenance, signers[0])
     first = file.read_bytes()
-    assert seal(file, record, signers[0]) == len(first)
+    assert seal(file, provenance, signers[0]) == len(first)
     assert file.read_bytes() == first
     loaded = safetensors.torch.load_file(file)
     assert all(torch.equal(loaded[name], tensor) for name, tensor in model.state_dict().items())
@@ -78,8 +83,8 @@ def test_a_sealed_file_is_safetensors_with_all_that_it_had(file, record, signers
         assert json.loads(opened.metadata()["gossipd.inputs"]) == {"classes": ["é", "b"]}
 
 
-def test_every_changed_byte_fails(file, record, signers):
-    seal(file, record, signers[0])
+def test_every_changed_byte_fails(file, provenance, signers):
+    seal(file, provenance, signers[0])
     whole = file.read_bytes()
     places = [*range(300), *range(300, len(whole), 7), len(whole) - 1]
     changed = [whole[:at] + bytes([whole[at] ^ 1 << at % 7]) + whole[at + 1 :] for at in places]
@@ -89,8 +94,8 @@ def test_every_changed_byte_fails(file, record, signers):
             verify(file)
 
 
-def test_an_exporter_cannot_speak_for_other_sites(file, record, signers, tmp_path):
-    own, other = record.signed
+def test_an_exporter_cannot_speak_for_other_sites(file, provenance, signers, tmp_path):
+    own, other = provenance.signed
     (tmp_path / "other").mkdir()
     foreign = Authority(tmp_path / "other")
     member = foreign.member()
@@ -101,15 +106,15 @@ def test_an_exporter_cannot_speak_for_other_sites(file, record, signers, tmp_pat
         signed(MemberSigner(member.key, member.chain, foreign.certificate), rounds=9),
         own,
     ):
-        seal(file, Record(RUN, record.model_sha256, (own, forged)), signers[0])
+        seal(file, Provenance(RUN, provenance.model_sha256, (own, forged)), signers[0])
         with pytest.raises(NotVerified):
             verify(file)
 
 
 @pytest.mark.study
-def test_other_tensors_than_the_final_ones_are_pointed_out(file, record, signers, capsys):
+def test_other_tensors_than_the_final_ones_are_pointed_out(file, provenance, signers, capsys):
     checkpoint.export(file, torch.nn.Linear(2, 2))
-    seal(file, record, signers[0])
+    seal(file, provenance, signers[0])
     assert main(["verify", str(file)]) == 0
     assert "no site has signed these tensors" in capsys.readouterr().out
 
@@ -117,21 +122,21 @@ def test_other_tensors_than_the_final_ones_are_pointed_out(file, record, signers
 @pytest.mark.study
 def test_files_without_signatures_are_not_verified(file, capsys):
     assert main(["verify", str(file)]) == 1
-    seal(file, Record(RUN), NoSigner("a"))
+    seal(file, Provenance(RUN), NoSigner("a"))
     assert main(["verify", str(file)]) == main(["verify", str(file.parent)]) == 1
     errors = capsys.readouterr().err
     assert all(why in errors for why in ("has no provenance", "no certificates", "cannot read"))
 
 
-def test_signed_statements_do_not_pass_without_their_authority(file, record):
-    seal(file, record, NoSigner("a"))
+def test_signed_statements_do_not_pass_without_their_authority(file, provenance):
+    seal(file, provenance, NoSigner("a"))
     with pytest.raises(NotVerified):
         verify(file)
 
 
-def test_a_record_of_a_later_format_asks_for_an_upgrade(file, record, signers, monkeypatch):
+def test_a_record_of_a_later_format_asks_for_an_upgrade(file, provenance, signers, monkeypatch):
     with monkeypatch.context() as later:
-        later.setattr("daemon.job.record.sealing.FORMAT", FORMAT + 1)
-        seal(file, record, signers[0])
+        later.setattr("daemon.job.provenance.sealing.FORMAT", FORMAT + 1)
+        seal(file, provenance, signers[0])
     with pytest.raises(NotVerified, match="upgrade this one"):
         verify(file)

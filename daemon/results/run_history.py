@@ -62,10 +62,10 @@ class MarkedEvent(RecordedEvent, total=False):
     mark: list[object]
 
 
-async def keep_record(job: LocalJob, application: Application) -> None:
+async def keep_history(job: LocalJob, application: Application) -> None:
     """Keep the current run's record up to date. Runs until cancelled."""
     run = ""
-    record = _empty_record()
+    history = _empty_history()
     looked_at = -math.inf
     # Fill the cache in a thread, because that reads many files.
     await job.local.store.in_thread(_versions)
@@ -80,72 +80,72 @@ async def keep_record(job: LocalJob, application: Application) -> None:
             if progress.run != run:
                 run = progress.run
                 # No await, so that no other run begins before the event is noted.
-                record = read_record(job.local.store, run)
-            text_before = json.dumps(record)
+                history = stored_history(job.local.store, run)
+            text_before = json.dumps(history)
             looked_at = now
-            _note_own_state(record, job)
-            _note_members(record, job)
+            _note_own_state(history, job)
+            _note_members(history, job)
             sites, total = application.site_figures(job)
-            record |= {"sites": sites, "total": total}
+            history |= {"sites": sites, "total": total}
             # A run ends while its learner is ready. If none is ready now, the next run may have
             # begun meanwhile, and the event would belong to the previous run.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
             if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
-                _note_event(record, event, job)
+                _note_event(history, event, job)
             # Do not write after the event disk.full: a failing write would report that event again.
-            # The change stays in `record`, and is written with the next change.
-            if (text := json.dumps(record)) != text_before and event.kind != "disk.full":
+            # The change stays in `history`, and is written with the next change.
+            if (text := json.dumps(history)) != text_before and event.kind != "disk.full":
                 job.local.remember({events_key(run): text})
 
 
-def read_record(store: JobStore, run: str) -> RunHistory:
+def stored_history(store: JobStore, run: str) -> RunHistory:
     """Read the record of a run. It has no entries for a run that an earlier release has trained."""
     stored: RunHistory = json.loads(store.get(events_key(run), "{}"))
-    return _empty_record() | stored
+    return _empty_history() | stored
 
 
 def read_history(store: JobStore, run: str) -> RunHistory:
     """Read the record of a run for the control API, without the internal `mark` of its events."""
-    record = read_record(store, run)
+    history = stored_history(store, run)
     if (outcome := outcome_of(store, run)) is not None:
-        record["last"] = cast("ModelFigures", outcome.last) or None
-    for event in _marked_events(record):
+        history["last"] = cast("ModelFigures", outcome.last) or None
+    for event in _marked_events(history):
         del event["mark"]
-    return record
+    return history
 
 
-def _empty_record() -> RunHistory:
+def _empty_history() -> RunHistory:
     return {"versions": [], "members": {}, "events": [], "sites": []}
 
 
-def _marked_events(record: RunHistory) -> list[MarkedEvent]:
-    return cast("list[MarkedEvent]", record["events"])
+def _marked_events(history: RunHistory) -> list[MarkedEvent]:
+    return cast("list[MarkedEvent]", history["events"])
 
 
-def _note_own_state(record: RunHistory, job: LocalJob) -> None:
+def _note_own_state(history: RunHistory, job: LocalJob) -> None:
     """Copy this peer's model, data and results into the record."""
     progress = job.local.progress
-    record.setdefault("began_at", time.time())
+    history.setdefault("began_at", time.time())
     if progress.is_ready:
-        record["model"] = progress.model.layout_text
+        history["model"] = progress.model.layout_text
         # The number of examples follows the data only while rounds are left. Data that are loaded
         # after the end have not trained the model.
         if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
-            record["records"] = progress.data.samples
-        record.setdefault("records", progress.data.samples)
+            history["records"] = progress.data.samples
+        history.setdefault("records", progress.data.samples)
         # This peer's part of a shared data set, counted from 1.
-        record["part"] = None if progress.part is None else progress.part + 1
+        history["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
         last = None if progress.state is State.TRAINING else progress.results.last
-        record |= {"best": progress.results.best, "last": last}
-        record |= {
+        history |= {"best": progress.results.best, "last": last}
+        history |= {
             "not_chosen": progress.results.not_chosen,
             "patience_off": progress.ending.patience_off,
         }
-        record |= {"data_since": progress.data.since, "data_changed": progress.data.changed}
-        record |= {"device": job.local.store.get("device"), "notes": list(progress.data.notes)}
-    if (versions := _versions()) not in record["versions"]:
-        record["versions"].append(versions)
+        history |= {"data_since": progress.data.since, "data_changed": progress.data.changed}
+        history |= {"device": job.local.store.get("device"), "notes": list(progress.data.notes)}
+    if (versions := _versions()) not in history["versions"]:
+        history["versions"].append(versions)
 
 
 @functools.cache
@@ -160,10 +160,10 @@ def _versions() -> dict[str, str]:
     return versions | {"python": platform.python_version(), "system": platform.platform()}
 
 
-def _note_members(record: RunHistory, job: LocalJob) -> None:
+def _note_members(history: RunHistory, job: LocalJob) -> None:
     """Record the neighbours that trained this run, and the members that said why they do not."""
     local = job.local
-    members = record["members"]
+    members = history["members"]
     run = local.progress.run
     left_out = job.left_out.members()
     states = {peer: state for peer, state in local.view.states().items() if state.run == run}
@@ -177,13 +177,13 @@ def _note_members(record: RunHistory, job: LocalJob) -> None:
             known["records"] = states[peer].samples
 
 
-def _note_event(record: RunHistory, event: Event, job: LocalJob) -> None:
+def _note_event(history: RunHistory, event: Event, job: LocalJob) -> None:
     """Add an event to the record, or count it if an equal event is there."""
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
     mark = [event.kind, *(data.get(key) for key in DISTINGUISHING_KEYS)]
-    events = _marked_events(record)
+    events = _marked_events(history)
     for known in events:
         if known["mark"] == mark:
             known |= {"data": data, "last_at": event.at, "count": known["count"] + 1}

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from daemon.control.errors import Code, RpcError
-from daemon.results import run_record
-from daemon.results.run_record import read_record
+from daemon.results import run_history
+from daemon.results.run_history import stored_history
 from learner.job.settings import Model, Training
 
 
@@ -49,7 +49,7 @@ async def test_a_record_has_who_took_part_and_what_was_sent(peers, small_job):
 
 async def test_equal_events_are_counted_and_the_oldest_forgotten(peers, small_job, monkeypatch):
 
-    monkeypatch.setattr(run_record, "KEPT", 3)
+    monkeypatch.setattr(run_history, "KEPT", 3)
     async with peers() as start:
         a = await start("a", job=small_job)
         await a.until_state("finished")
@@ -57,12 +57,12 @@ async def test_equal_events_are_counted_and_the_oldest_forgotten(peers, small_jo
         for number in range(5):
             a.local.report("train.warning", {"kind": "slow", "round": number, "reason": "is slow"})
         await trio.testing.wait_all_tasks_blocked()
-        event = read_record(a.store, a.progress.run)["events"][-1]
+        event = stored_history(a.store, a.progress.run)["events"][-1]
         assert (event["count"], event["data"]["round"]) == (5, 4)
         for name in "bcd":
             a.local.report("member.left", {"peer": name * 52, "name": name})
         await trio.testing.wait_all_tasks_blocked()
-        events = read_record(a.store, a.progress.run)["events"]
+        events = stored_history(a.store, a.progress.run)["events"]
         assert [event["data"]["name"] for event in events] == ["b", "c", "d"]
 
 

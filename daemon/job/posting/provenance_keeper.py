@@ -7,7 +7,7 @@ each site signs a statement about its own part, and sends it to all members as a
 broadcast). The types are:
 - `Tally`: this peer's running count of its own rounds and training records;
 - `Statement`: what a site publishes of its tally. `Signed` is a statement with its signature;
-- `Record`: the signed statements of all sites in a model. `Kept` is its mutable, stored form.
+- `Provenance`: the signed statements of all sites in a model. `Kept` is its mutable, stored form.
 
 A site may be gone before the end, while its training stays in the model. So it signs a statement
 before it first shares its trained model, again whenever its rounds have doubled or it stops, and a
@@ -40,11 +40,11 @@ from daemon.job.life import State
 from daemon.job.posting.board import JobBoard
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.record.statements import (
+from daemon.job.provenance.statements import (
     MANY,
     MAX_SIGNED_SITES,
     OLDER,
-    Record,
+    Provenance,
     Signed,
     Statement,
     makers,
@@ -62,15 +62,15 @@ from overlay.identity.ids import short
 LAST_STATEMENTS_S = 5.0  # how long `of_run` waits for the other sites' final statements
 
 
-class RecordKeeper:
+class ProvenanceKeeper:
     """Signs this peer's statements about a job's current run, and collects those of the others."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard) -> None:
         self._local = local
         self._notices = notices
         self._board = board
-        self._posted: PostedJob | None = None  # the job of the run that `_record` belongs to
-        self._record = Kept()
+        self._posted: PostedJob | None = None  # the job of the run that `_kept` belongs to
+        self._kept = Kept()
         self._stored: dict[str, str] = {}  # the entries last written to the store
         self._adopted_contributors = frozenset[str]()  # empty unless the final model was adopted
         self._last_inputs: object = None  # lets `update` skip the notices if nothing has changed
@@ -87,7 +87,7 @@ class RecordKeeper:
         self._stored = {}
         self._last_inputs = None
         if self._posted is not None:
-            self._record = read_kept(self._local.store, self._posted.run)
+            self._kept = read_kept(self._local.store, self._posted.run)
             self._local.contribution.begin_run(self._posted.run)
 
     def on_model_leaves(self) -> None:
@@ -133,7 +133,7 @@ class RecordKeeper:
             return
         # The record is full, and there are more training peers (the others and this one) than fit.
         if (
-            len(self._record.signed) >= MAX_SIGNED_SITES
+            len(self._kept.signed) >= MAX_SIGNED_SITES
             and local.trainers.count_others() >= MAX_SIGNED_SITES
         ):
             local.contribution.add_gaps(MANY)
@@ -148,7 +148,7 @@ class RecordKeeper:
         # Outside of training, statements change seldom, so publish each change at once.
         is_training = local.progress.state is State.TRAINING
         self._renew_own_statement(tally, posted, at_once=at_once or not is_training)
-        self._store_changed({tally_key(posted.run): tally, kept_key(posted.run): self._record})
+        self._store_changed({tally_key(posted.run): tally, kept_key(posted.run): self._kept})
 
     def _store_changed(self, values: dict[str, Tally | Kept]) -> None:
         """Write the values that have changed to the store. This blocks for about 1 ms."""
@@ -164,12 +164,12 @@ class RecordKeeper:
 
     # Reading records.
 
-    def current(self) -> Record:
+    def current(self) -> Provenance:
         """Return the record of the current run."""
         self.update()
-        return self._record.record(self._current_run)
+        return self._kept.provenance(self._current_run)
 
-    async def of_run(self, run: str) -> Record:
+    async def of_run(self, run: str) -> Provenance:
         """Return the record of any run.
 
         Right after the run's end, this waits briefly for the final statements of the other
@@ -178,17 +178,17 @@ class RecordKeeper:
         # no record of its own.
         if self._local.contribution.tally is None and run == self._current_run:
             return self.of_others()
-        record = self.current()
+        provenance = self.current()
         with trio.move_on_after(LAST_STATEMENTS_S):
-            while record.run == run and self._awaits_final_statements(record):
+            while provenance.run == run and self._awaits_final_statements(provenance):
                 await self._local.news()
-                record = self.current()
+                provenance = self.current()
         # If `run` is not (or no longer) the current run, its record is in the store.
-        if record.run == run:
-            return record
-        return read_kept(self._local.store, run).record(run)
+        if provenance.run == run:
+            return provenance
+        return read_kept(self._local.store, run).provenance(run)
 
-    def of_others(self) -> Record:
+    def of_others(self) -> Provenance:
         """Build a record from the others' statements, for a peer that has no model of the run."""
         received = self._received_statements()
         statements = [statement for _, statement in received]
@@ -199,17 +199,17 @@ class RecordKeeper:
         for signed, _ in received:
             if not contributors or short(signed.peer) in contributors:
                 included.append(signed)
-        return Record(self._current_run, final_hash, tuple(included))
+        return Provenance(self._current_run, final_hash, tuple(included))
 
     @property
     def _current_run(self) -> str:
         return self._posted.run if self._posted else ""
 
-    def _awaits_final_statements(self, record: Record) -> bool:
+    def _awaits_final_statements(self, provenance: Provenance) -> bool:
         """Whether the run has ended here, and a site that still trains has no final statement."""
-        if not record.model_sha256:
+        if not provenance.model_sha256:
             return False
-        for signed in record.signed:
+        for signed in provenance.signed:
             is_live = self._local.overlay.members.is_live(signed.peer)
             takes_part = is_live and signed.peer not in self._local.members.left_out
             if takes_part and not signed.read().is_final:
@@ -239,38 +239,38 @@ class RecordKeeper:
 
     def _collect_statements(self, tally: Tally) -> None:
         """Bring the record in line with the received statements, by the rules of this module."""
-        record = self._record
+        provenance = self._kept
         # The first call with a final model still accepts sites. Later calls find the record frozen.
-        is_frozen = tally.has_final_model and tally.model_sha256 == record.model_sha256
-        record.model_sha256 = tally.model_sha256
+        is_frozen = tally.has_final_model and tally.model_sha256 == provenance.model_sha256
+        provenance.model_sha256 = tally.model_sha256
         self._adopted_contributors = self._find_adopted_contributors(tally)
         tally.is_left_out = self._is_missing_from_adopted_model(self._local.overlay.my_id)
 
         for signed, statement in self._received_statements():
             if self._accepts(signed.peer, statement, tally, is_frozen=is_frozen):
-                record.signed[signed.peer] = signed
+                provenance.signed[signed.peer] = signed
 
-        for peer in list(record.signed):
+        for peer in list(provenance.signed):
             # A member with a new key goes on counting, so its new statement includes the old one.
             revocation = self._local.overlay.members.revocations.get(peer)
-            has_new_key = revocation is not None and revocation.successor in record.signed
+            has_new_key = revocation is not None and revocation.successor in provenance.signed
             if has_new_key or self._is_missing_from_adopted_model(peer):
-                del record.signed[peer]
+                del provenance.signed[peer]
 
     def _accepts(self, peer: str, statement: Statement, tally: Tally, *, is_frozen: bool) -> bool:
         """Whether another member's statement belongs in the record."""
         if statement.is_empty:
             return False
-        record = self._record
-        has_same_model = statement.is_final and statement.model_sha256 == record.model_sha256
-        previous = record.signed.get(peer)
+        provenance = self._kept
+        has_same_model = statement.is_final and statement.model_sha256 == provenance.model_sha256
+        previous = provenance.signed.get(peer)
         if previous is not None:
             # A frozen record replaces a final statement only by one about the record's own model.
             return not is_frozen or has_same_model or not previous.read().is_final
         # The site is new. If there is room, accept it for one of three reasons: it has ended with
         # this peer's model; its training may be mixed into this peer's model, which is not final
         # yet; or it has contributed to the model that this peer has adopted.
-        if len(record.signed) >= MAX_SIGNED_SITES:
+        if len(provenance.signed) >= MAX_SIGNED_SITES:
             return False
         may_be_mixed_in = not is_frozen and tally.has_received and statement.is_shared
         return has_same_model or may_be_mixed_in or peer in self._adopted_contributors
@@ -285,7 +285,7 @@ class RecordKeeper:
         my_id = self._local.overlay.my_id
         # Search the received statements, and the stored ones, whose notices may be gone.
         others = self._received_statements()
-        for signed in self._record.signed.values():
+        for signed in self._kept.signed.values():
             if signed.peer != my_id:
                 others.append((signed, signed.read()))
         short_ids = makers((statement for _, statement in others), tally.model_sha256)
@@ -312,9 +312,9 @@ class RecordKeeper:
         statement = self._build_statement(tally, posted)
         # This peer has contributed nothing to its model, so it does not belong in the record.
         if statement.is_empty or tally.is_left_out:
-            self._record.signed.pop(my_id, None)
+            self._kept.signed.pop(my_id, None)
             return
-        previous = self._record.signed.get(my_id)
+        previous = self._kept.signed.get(my_id)
         if previous is None:
             is_due = not self._has_signed_with_old_key(statement)
         else:
@@ -324,7 +324,7 @@ class RecordKeeper:
 
         text = STATEMENT.text_of(statement)
         notice = self._notices.signed(STATEMENT.name, text, run=posted.run)
-        self._record.signed[my_id] = _as_signed(notice)
+        self._kept.signed[my_id] = _as_signed(notice)
         # Send the statement only if it can matter to others: they have got this peer's model, or
         # the run has ended. A first statement is not sent if the others' records are full.
         has_sent_before = self._notices.own(STATEMENT.name) is not None
@@ -336,7 +336,7 @@ class RecordKeeper:
         """Whether the record has this peer's final statement already, under an earlier id."""
         if not statement.is_final:
             return False
-        for signed in self._record.signed.values():
+        for signed in self._kept.signed.values():
             earlier = signed.read()
             if (
                 earlier.model_sha256 == statement.model_sha256
@@ -368,7 +368,7 @@ class RecordKeeper:
             tally.is_taken and not self._adopted_contributors and OLDER not in tally.gaps
         )
         final_hash = "" if awaits_contributors else tally.model_sha256
-        contributors = {*self._record.signed, me.peer_id} if final_hash else set()
+        contributors = {*self._kept.signed, me.peer_id} if final_hash else set()
 
         return Statement(
             name=self._local.sites.name_in(me),
