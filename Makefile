@@ -132,7 +132,7 @@ SUPPORTED_MAC := -c 'import platform, sys; version, _, machine = platform.mac_ve
 	sys.exit(version != "" and (machine != "arm64" or int(version.split(".")[0]) < 14))'
 check-mac: check-python
 	@$(PYTHON) $(SUPPORTED_MAC) || { echo "PyTorch needs a Mac with Apple silicon (M1 or later)," \
-	"macOS 14 or newer, and a Python for arm64; see docs/systems.md" >&2; exit 1; }
+	"macOS 14 or newer, and a Python for arm64; see docs/operation/systems.md" >&2; exit 1; }
 
 clean:
 	rm -rf $(VENV) build *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis

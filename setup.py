@@ -21,7 +21,7 @@ class BuildModules(build_py):
     def run(self) -> None:
         """Also install the manual, to which messages point (`gossipd.manual`)."""
         super().run()
-        for pattern in ("*.md", "guide/*.md", "reference/*.md", "images/*"):
+        for pattern in ("index.md", "*/*.md", "images/*"):
             for file in Path("docs").glob(pattern):
                 target = Path(self.build_lib, "gossipd", file)
                 self.mkpath(str(target.parent))

@@ -1,8 +1,8 @@
-"""Measure all figures of docs/measurements.md again, one command after the other.
+"""Measure all figures of docs/measurements/ again, one command after the other.
 
     python -m benchmarks --data DIR [--into FOLDER]
 
-The commands are those on that page that begin with `python` or `gossipd demo`; DIR is where
+The commands are those on those pages that begin with `python` or `gossipd demo`; DIR is where
 torchvision finds MNIST. Each one's output goes to a file in FOLDER, with the machine, its duration
 and its exit code. A second call goes on with the commands that have no file yet. Some need root.
 Exit code 1 if a command of this call has failed or missed a bound.
@@ -33,8 +33,9 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--into", type=Path, default=ROOT / "build/measurements", metavar="FOLDER")
     given = parser.parse_args(arguments)
     given.into.mkdir(parents=True, exist_ok=True)
-    page = (ROOT / "docs/measurements.md").read_text()
-    codes = [measure(command, given.data.resolve(), given.into) for command in commands(page)]
+    pages = [file.read_text() for file in sorted(ROOT.glob("docs/measurements/*.md"))]
+    all_commands = dict.fromkeys(command for page in pages for command in commands(page))
+    codes = [measure(command, given.data.resolve(), given.into) for command in all_commands]
     return int(any(codes))
 
 

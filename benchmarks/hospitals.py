@@ -1,5 +1,5 @@
-"""Hospitals train together by the commands of docs/start.md. What each owner is told stands beside
-what its exported models score on records that no daemon has seen.
+"""Hospitals train together by the commands of docs/no-code/table-on-several-machines.md. What each
+owner is told stands beside what its exported models score on records that no daemon has seen.
 
     python -m benchmarks.hospitals --data DIR [--set NAME] [--predict COLUMN …] [--time COLUMN]
         [--into FOLDER] [--rounds N]

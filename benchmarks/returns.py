@@ -4,7 +4,7 @@
 
 8 peers train on the digits in the laboratory: Dirichlet 0.5, MLP 64-128-10, the default algorithm
 and graph. Some of them are cut off for a while and train on. Afterwards all mix again as on the
-network, where each keeps its own model (docs/training.md).
+network, where each keeps its own model (docs/reference/training.md).
 
 `before`, `next` and `later`: the mean accuracy of those who were not cut off, in the last round
 without the others, in the next one, and 5 rounds later. `worst`: the largest loss of one of them in

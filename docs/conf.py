@@ -1,5 +1,15 @@
 """Sphinx's configuration of the documentation site: `make site`."""
 
+from gossipd import manual
+
+
+def address_of(topic: str) -> str:
+    """The path of a topic's page in the site."""
+    file = manual.find(topic)
+    assert file is not None, topic
+    return file.relative_to(manual.FOLDER).with_suffix(".html").as_posix()
+
+
 project = "gossipd"
 html_title = "gossipd"
 extensions = ["myst_parser", "sphinx_reredirects"]
@@ -8,20 +18,9 @@ html_theme = "furo"
 html_show_copyright = False
 html_show_sphinx = False
 nitpicky = True
-# Pages that people may have linked to, and where their subjects are.
-redirects = {
-    "guide": "guide/one-machine.html",
-    "gpu": "operations.html",
-    "reach": "operations.html",
-    "own-code": "algorithms.html",
-    "topologies": "algorithms.html",
-    "splits": "laboratory.html",
-    "performance": "reference/bandwidth.html",
-    "simulator": "failure-detection.html",
-    "scripts": "reference/scripts.html",
-    "trial": "reference/trial.html",
-    "bandwidth": "reference/bandwidth.html",
-}
+# Pages that people may have linked to lead to where their subjects are.
+topics = [*manual.ALIASES, *(file.stem for file in manual.pages().values())]
+redirects = {topic: address_of(topic) for topic in topics}
 DECISIONS = {
     "security": (
         "001-plain-links",
@@ -58,5 +57,7 @@ DECISIONS = {
     "privacy": ("027-privacy",),
 }
 redirects |= {
-    f"decisions/{name}": f"../{page}.html" for page, names in DECISIONS.items() for name in names
+    f"decisions/{name}": f"../{address_of(topic)}"
+    for topic, names in DECISIONS.items()
+    for name in names
 }

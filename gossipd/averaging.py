@@ -1,6 +1,6 @@
 """Implements `Daemon.average` and `Daemon.last_mean`, which average arrays or tensors with other
-peers, outside any training job (docs/average.md). This module encodes the values as a safetensors
-file, posts it to the daemon's HTTP path `/average`, and decodes the mean.
+peers, outside any training job (docs/programming/average.md). This module encodes the values as a
+safetensors file, posts it to the daemon's HTTP path `/average`, and decodes the mean.
 
 It imports neither numpy nor PyTorch, because a caller that has an array or a tensor has imported
 them already. Large tensors go to the daemon through shared memory where that is possible

@@ -76,7 +76,7 @@ class Daemon:
 
         The members in a mean can learn each other's tensors, unless `masked` is true, which uses
         secure aggregation. `peers` has the names or ids of the members that may take part; by
-        default, any member may (docs/average.md).
+        default, any member may (docs/programming/average.md).
 
         `after` is the number of the mean from which `x` was trained, or 0 if there was none. If the
         key has had a later mean, the call fails as `late`. If `keep` is true, the daemon keeps the

@@ -11,35 +11,37 @@ INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
 # Matches one toctree in index.md: the title of a part of the manual, and the names of its pages.
 TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)
-PATTERNS = ("*.md", "guide/*.md", "reference/*.md")
-# Further names under which a page can be opened. Messages and earlier releases use them.
+# Further topics, which earlier releases had as pages.
 ALIASES = {
     "guide": "guide/one-machine",
-    "scripts": "reference/scripts",
-    "trial": "reference/trial",
-    "bandwidth": "reference/bandwidth",
     "performance": "reference/bandwidth",
-    "gpu": "operations",
-    "reach": "operations",
-    "own-code": "algorithms",
-    "topologies": "algorithms",
-    "splits": "laboratory",
-    "simulator": "failure-detection",
+    "gpu": "operation/operations",
+    "reach": "operation/operations",
+    "simulator": "operation/failure-detection",
+    "tour": "no-code/first-network",
+    "start": "no-code/table-on-several-machines",
+    "own-code": "programming/algorithms",
+    "topologies": "programming/algorithms",
+    "splits": "programming/laboratory",
+    "scripting": "programming/daemons-in-programs",
+    "tutorial": "studies/first-study",
+    "home": "studies/browser-page",
+    "measurements": "measurements/overview",
 }
 
 
 def pages() -> dict[str, Path]:
-    """The files by their pages' names, such as `privacy` and `reference/job`."""
-    files = [file for pattern in PATTERNS for file in sorted(FOLDER.glob(pattern))]
-    files_by_name = {file.relative_to(FOLDER).with_suffix("").as_posix(): file for file in files}
-    files_by_name.pop("index", None)  # a table of contents for Sphinx
-    return files_by_name
+    """The files by their pages' names, such as `protection/privacy`, in the order of index.md."""
+    return {name: FOLDER / f"{name}.md" for names in _parts().values() for name in names}
 
 
 def find(topic: str) -> Path | None:
-    """The file for a page's name or alias, which may be written as `docs/NAME.md#PART`."""
+    """The file for a page's name or alias, which may be written as `docs/NAME.md#SECTION`.
+
+    A name without its folder means the first page of that name."""
     name = topic.partition("#")[0].removeprefix("docs/").removesuffix(".md")
-    return pages().get(ALIASES.get(name, name))
+    name = ALIASES.get(name, name)
+    return next((file for page, file in pages().items() if name in (page, file.stem)), None)
 
 
 def title_of(file: Path) -> str:
@@ -51,8 +53,11 @@ def title_of(file: Path) -> str:
 def contents() -> dict[str, dict[str, str]]:
     """For each part of the manual, its pages' titles by their names, in the order of index.md."""
     files = pages()
-    index = (FOLDER / "index.md").read_text("utf-8")
     return {
-        part: {name: title_of(files[name]) for name in names.split()}
-        for part, names in TOCTREE.findall(index)
+        part: {name: title_of(files[name]) for name in names} for part, names in _parts().items()
     }
+
+
+def _parts() -> dict[str, list[str]]:
+    index = (FOLDER / "index.md").read_text("utf-8")
+    return {part: names.split() for part, names in TOCTREE.findall(index)}

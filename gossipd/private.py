@@ -2,7 +2,8 @@
 attach(model, optimizer, loader)`, then train as usual. It needs opacus.
 
 Each record's gradient is clipped, and noise is added to the sum, as the network's job says. The
-daemon counts the steps against its privacy budget before they are taken (docs/privacy.md).
+daemon counts the steps against its privacy budget before they are taken
+(docs/protection/privacy.md).
 
 Rules kept here:
 - an attacker who knows the random numbers could remove the noise. So they come from a stream cipher

@@ -117,7 +117,8 @@ def start(
     detach: bool = False,
     timeout_s: float | None = None,
 ) -> StartedDaemon:
-    """Start a daemon, and return it once it accepts calls (docs/scripting.md).
+    """Start a daemon, and return it once it accepts calls
+    (docs/programming/daemons-in-programs.md).
 
     Most arguments correspond to the flags of `gossipd start`. `flags` has further flags, such as
     ["--threads", "1"]. Without a ticket in `join`, a new data directory founds a new network. With

@@ -1,5 +1,5 @@
-"""Implements `gossipd.total`, which adds an array over all *sites* of a study (docs/totals.md). A
-site is one participating peer, such as a hospital.
+"""Implements `gossipd.total`, which adds an array over all *sites* of a study
+(docs/studies/totals.md). A site is one participating peer, such as a hospital.
 
 Each site's script calls `total` in the same order, so the calls are matched by their running
 number. The daemons add the sites' arrays as integers. With more than two sites, they use secure

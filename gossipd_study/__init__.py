@@ -1,7 +1,7 @@
 """Studies on top of the training daemon: drafts, statistics, totals, the page and reports.
 
 This package imports the core (`cli`, `daemon`, `learner`, `overlay`, `gossipd`), and the core never
-imports it. The core finds it by name at four seams, which docs/architecture.md describes.
+imports it. The core finds it by name at four seams, which docs/reference/architecture.md describes.
 
 Its parts run in different processes, and load only what that process may load:
 - in the daemon, without numpy and PyTorch: `application`, `extension`, `api`, `page`, `home`,

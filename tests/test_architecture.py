@@ -28,7 +28,7 @@ LEARNER_CONTRACT = tuple(
     for name in ("job", "metadata", "programs", "protocol", "questions", "sandbox", "schema")
 )
 # The laboratory computes its mixing graphs by the overlay's pure functions
-# (docs/architecture.md).
+# (docs/reference/architecture.md).
 MEETING_PLACE = "learner/lab/weights.py"
 PURE_GRAPHS = ("overlay.topology", "overlay.wire.entries")
 # Decisions without I/O: they run live and in the simulator.

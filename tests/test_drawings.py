@@ -33,7 +33,7 @@ def exists(name):
 
 
 def test_the_architecture_page_names_only_code_that_exists():
-    page = " ".join((ROOT / "docs" / "architecture.md").read_text("utf-8").split())
+    page = " ".join((ROOT / "docs" / "reference" / "architecture.md").read_text("utf-8").split())
     paths = re.findall(r"`((?:cli|daemon|gossipd|gossipd_study|learner|overlay)/[\w/.]+)`", page)
     assert [path for path in paths if not (ROOT / path).exists()] == []
     definitions = re.findall(r"[`.](\w+)` in `([\w/]+\.py)`", page)
@@ -45,13 +45,13 @@ def test_the_architecture_page_names_only_code_that_exists():
 @pytest.mark.parametrize(
     ("file", "page"),
     [
-        ("peer.svg", "training.md"),
-        ("round.svg", "training.md"),
-        ("architecture.svg", "architecture.md"),
+        ("peer.svg", "reference/training.md"),
+        ("round.svg", "reference/training.md"),
+        ("architecture.svg", "reference/architecture.md"),
     ],
 )
 def test_every_name_in_a_drawing_exists(file, page):
-    assert f"](images/{file})" in (ROOT / "docs" / page).read_text("utf-8")
+    assert f"](../images/{file})" in (ROOT / "docs" / page).read_text("utf-8")
     drawing = ElementTree.parse(ROOT / "docs" / "images" / file)
     names = [element.text for element in drawing.iterfind(".//*[@class='code']")]
     assert names

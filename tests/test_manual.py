@@ -8,10 +8,11 @@ from docs.programs import algorithm_table
 from gossipd import manual
 from learner.job.algorithms import ALGORITHMS
 
-# The pages in docs/ of all releases up to 0.5.0, and those of 0.6.0 that have moved.
+# The pages in docs/ of all releases that have moved, or might.
 RELEASED_TOPICS = """
 algorithms architecture average bandwidth control-api data failure-detection glossary gpu guide
-home it jobs laboratory matching measurements metrics models operations own-code performance
+flower home installing it jobs laboratory matching measurements metrics models operations
+own-code performance
 pretrained privacy protocol questions reach reference/api reference/combinations
 reference/command-line reference/configuration reference/events reference/job reference/limits
 reference/metrics reference/types relays results robustness scripting scripts security simulator
@@ -29,7 +30,10 @@ def test_every_released_topic_opens_a_page():
     [
         ("guide/speed", "guide/speed.md"),
         ("docs/scripts.md#start", "reference/scripts.md"),
-        ("algorithms", "algorithms.md"),
+        ("algorithms", "programming/algorithms.md"),
+        ("metrics", "no-code/metrics.md"),
+        ("statistics", "studies/statistics.md"),
+        ("tutorial", "studies/first-study.md"),
     ],
 )
 def test_a_topic_is_a_name_or_a_link(topic, file):
@@ -39,7 +43,8 @@ def test_a_topic_is_a_name_or_a_link(topic, file):
 def test_the_contents_begin_with_the_guide_and_list_every_page_once():
     contents = manual.contents()
     assert next(iter(contents)) == "Guide"
-    assert sorted(name for part in contents.values() for name in part) == sorted(manual.pages())
+    listed = [manual.FOLDER / f"{name}.md" for part in contents.values() for name in part]
+    assert sorted(listed) == sorted(set(manual.FOLDER.rglob("*.md")) - {manual.FOLDER / "index.md"})
 
 
 def test_the_table_of_algorithms_is_current():
@@ -48,7 +53,7 @@ def test_the_table_of_algorithms_is_current():
 
 
 def test_every_algorithm_has_its_equations():
-    page = manual.pages()["algorithms"].read_text("utf-8")
+    page = manual.pages()["programming/algorithms"].read_text("utf-8")
     section = page.partition("## What each algorithm does")[2].partition("\n## ")[0]
     head, *names = re.findall(r"^\| `([\w-]+)` \|", section, re.MULTILINE)
     assert head == "algorithm"

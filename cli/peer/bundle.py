@@ -27,7 +27,7 @@ here=$(dirname "$0") target=${{1:-$HOME/gossipd-env}}
     --require-hashes --requirement "$here/requirements.txt"
 echo "gossipd is installed. To begin: $target/bin/gossipd open"
 """
-CUDA = "It has CUDA, which only a GPU needs. To do without, see: gossipd manual start"
+CUDA = "It has CUDA, which only a GPU needs. To do without, see: gossipd manual installing"
 
 
 def add_commands(commands: Any) -> None:

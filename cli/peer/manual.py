@@ -44,6 +44,6 @@ def _show(arguments: argparse.Namespace) -> int:
 def _table_of_contents(contents: dict[str, dict[str, str]]) -> str:
     paragraphs = []
     for part, titles in contents.items():
-        lines = [f"  {name:26}{title}" for name, title in titles.items()]
+        lines = [f"  {name:36}{title}" for name, title in titles.items()]
         paragraphs.append("\n".join([part, *lines]))
     return "\n\n".join(paragraphs)

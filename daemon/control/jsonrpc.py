@@ -5,8 +5,8 @@ HTTP or websockets.
 It also defines `Method`, which describes one method of the API: its handler, whose signature gives
 the parameters, and how other modules treat its calls (`Audit`, `WithoutDaemon`).
 
-The library jsonrpcserver only validates each request and its arguments. docs/architecture.md says
-why the dispatching is done here. A `hint` is a type annotation.
+The library jsonrpcserver only validates each request and its arguments.
+docs/reference/architecture.md says why the dispatching is done here. A `hint` is a type annotation.
 
 A *notification* is a request without an id, which gets no response. A *batch* is a list of
 requests. A *read-only caller* has a token that allows it to look, but not to change anything.

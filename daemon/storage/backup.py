@@ -10,7 +10,8 @@ Rules kept here:
   change once they have their name;
 - a copy has this peer's private key, so only its owner can read the file;
 - a copy has none of the owner's records, and no hash from which a record can be guessed, except for
-  the fingerprints of whole tables that releases up to 0.5.0 have stored (docs/upgrading.md);
+  the fingerprints of whole tables that releases up to 0.5.0 have stored
+  (docs/operation/upgrading.md);
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
   checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;

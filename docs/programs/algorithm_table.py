@@ -37,7 +37,7 @@ COLUMNS = (
     Column(
         "delay",
         "A built-in job can [overlap communication with training]"
-        "(../training.md#overlap-communication-with-training), with `training.delay`.",
+        "(training.md#overlap-communication-with-training), with `training.delay`.",
         lambda job: averages_steps(job.message_fields),
     ),
     Column(
@@ -48,7 +48,8 @@ COLUMNS = (
     ),
     Column(
         "idle peers",
-        "A [peer that takes no step](../algorithms.md#peers-that-take-no-step) takes over its"
+        "A [peer that takes no step](../programming/algorithms.md#peers-that-take-no-step) takes"
+        " over its"
         " partners' mean, so that it does not slow their learning.",
         lambda job: mixes_by_graph(job.message_fields),
     ),
@@ -65,7 +66,8 @@ def page() -> str:
     parts = [
         "# What each algorithm can do",
         NOTE,
-        "[Algorithms](../algorithms.md) has their equations. [What goes together](combinations.md)"
+        "[Algorithms](../programming/algorithms.md) has their equations. [What goes"
+        " together](combinations.md)"
         " says which of them work with scripts, compression, robust rules and secure aggregation.",
         table(("algorithm", *(column.title for column in COLUMNS)), rows),
         table(("column", "meaning"), [(column.title, column.meaning) for column in COLUMNS]),

@@ -28,7 +28,8 @@ def _methods(document: OpenRpcDocument, examples: dict[str, Any]) -> list[str]:
     parts = [
         "# Methods of the control API",
         NOTE,
-        "[The control API](../control-api.md) says how to reach it. `gossipctl rpc METHOD` calls a"
+        "[The control API](../programming/control-api.md) says how to reach it. `gossipctl rpc"
+        " METHOD` calls a"
         " method. Those marked *read-only* can be called with the read-only token.",
         "Follow a result's type for the meanings of its keys. The examples are answers of real"
         " daemons, with long lists and texts shortened and secrets removed.",
@@ -73,7 +74,7 @@ def _events(document: OpenRpcDocument) -> list[str]:
         "# Events",
         NOTE,
         "Each [event](types.md#event) has a `kind`, and these keys in its `data`."
-        " [The control API](../control-api.md#events) says how to receive them.",
+        " [The control API](../programming/control-api.md#events) says how to receive them.",
     ]
     for kind, schema in document["x-events"].items():
         data = document["components"]["schemas"][_name(schema)]

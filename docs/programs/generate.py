@@ -60,7 +60,7 @@ def pages() -> dict[str, str]:
             Job,
             "Job",
             "What a network trains, and how: `job.toml`. `gossipd init` writes a file with all"
-            " settings. [Your data and your model](../data.md) has an example.",
+            " settings. [Your data and your model](../no-code/data.md) has an example.",
         )
         + f"\n## [data.columns]\n\n{Column.__doc__}\n\n"
         + f"{_table_of_settings(dataclasses.fields(Column))}\n",
@@ -172,7 +172,8 @@ def _metrics() -> str:
         labels = [*figure.labels, JOB_LABEL] if figure in OF_JOB else figure.labels
         rows.append((code(figure.full_name), kind, ", ".join(map(code, labels)), figure.text))
     text = (
-        "`GET /metrics` of the [control API](../control-api.md), for Prometheus. Figures that are"
+        "`GET /metrics` of the [control API](../programming/control-api.md), for Prometheus."
+        " Figures that are"
         " not known have a name, but no value. The daemon's CPU time, memory and open files have"
         " the usual names (`process_…`)."
     )

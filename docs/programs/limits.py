@@ -86,7 +86,8 @@ So a client of your own should watch for an answer while it sends, as curl does.
 
 ## Relays
 
-A [relay](../relays.md) refuses a call beyond these numbers and rates before it passes anything on.
+A [relay](../operation/relays.md) refuses a call beyond these numbers and rates before it passes \
+anything on.
 
 | what | limit |
 |---|---|
@@ -103,7 +104,8 @@ first {forwarding.CALLS_PER_ADDRESS.burst:g} |
 
 ## Averaging tensors
 
-The daemon refuses such a call of [`average`](../average.md) before it reads the tensors' values.
+The daemon refuses such a call of [`average`](../programming/average.md) before it reads the \
+tensors' values.
 
 | what | limit | the error's `why` |
 |---|---|---|
@@ -122,7 +124,8 @@ One mean has at most {MAX_MEMBERS} members. If more call, the further calls fail
 ## The size of a network
 
 Membership, gossip training and the final merge have no fixed limit.
-[Measurements](../measurements.md#large-networks) says which sizes were tried, and what they cost.
+[Measurements](../measurements/daemon.md#large-networks) says which sizes were tried, and what \
+they cost.
 A *notice* is a member's signed message to all others, such as its number of records.
 
 | feature | largest size | beyond it |
@@ -145,7 +148,8 @@ some commands lag by {local_peer.GATHER_PER_MEMBER_S * 1000:g} ms for each membe
 at most {local_peer.MAX_GATHER_S:g} s for each step |
 | the notices of one job | {amount(notice_table.MAX_BYTES)} of text; \
 {notice_table.MAX_TOPICS} topics of a member | further ones are ignored, and the log says so |
-| sites behind one [relay](../relays.md#limits) | about 40; 16 with totals or secure aggregation \
+| sites behind one [relay](../operation/relays.md#limits) | about 40; 16 with totals or secure \
+aggregation \
 (computed from its connections) | calls go to the next relay or fail, and `doctor` reports missing \
 links; raise `--connections` |
 | members with gossipd 0.3.0 or earlier | about 4,000 notices (not measured) | \

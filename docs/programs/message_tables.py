@@ -1,4 +1,5 @@
-"""The tables of messages at the end of docs/protocol.md, from the types that the codecs check."""
+"""The tables of messages at the end of docs/reference/protocol.md, from the types that the codecs
+check."""
 
 from __future__ import annotations
 
@@ -14,7 +15,7 @@ from overlay.enrolment.messages import ENROL
 from overlay.links.adoption import ADOPT, ADOPT_PATH
 from overlay.wire import messages
 
-FILE = Path(__file__).parents[1] / "protocol.md"
+FILE = Path(__file__).parents[1] / "reference" / "protocol.md"
 CODECS = {
     f"On `{messages.ENROL_PATH}`": ENROL,
     f"On `{messages.CONTROL_PATH}`": messages.CONTROL,

@@ -1,4 +1,4 @@
-"""Do the tutorial's studies in Chromium, and renew the pictures and the output in tutorial.md.
+"""Do the tutorial's studies in Chromium, and renew the pictures and the output in first-study.md.
 
     python -m docs.programs.tutorial
 
@@ -38,7 +38,7 @@ def main() -> None:
         tutorial = Tutorial(chromium, Path(name), stack, pictures=DOCS / "images")
         answers = iter([tutorial.reproduce_trial(), tutorial.train_model()])
         tutorial.look_around()
-    page = DOCS / "tutorial.md"
+    page = DOCS / "studies" / "first-study.md"
     text = OUTPUT.sub(lambda _: textwrap.fill(next(answers), 90), page.read_text("utf-8"))
     page.write_text(text, "utf-8")
 

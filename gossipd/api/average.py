@@ -1,5 +1,5 @@
 """The reasons for which the method `average`, which averages tensors across peers, can fail to
-return a mean. docs/average.md explains them.
+return a mean. docs/programming/average.md explains them.
 """
 
 from typing import Literal

@@ -1,6 +1,6 @@
 """Finds, checks and runs *bases*. A base is a pretrained encoder of pictures or texts, on whose
-features a job trains (docs/pretrained.md). Its *pin* lists the sizes and hashes of its files, so
-that all peers use the same weights.
+features a job trains (docs/no-code/pretrained.md). Its *pin* lists the sizes and hashes of its
+files, so that all peers use the same weights.
 
 - `pin` defines the pin, and `pinning` makes one;
 - `storage` keeps the files on the disk, and `hub` downloads them;

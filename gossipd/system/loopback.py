@@ -8,7 +8,7 @@ ends prove that they have read that file:
     client -> listener   its nonce, HMAC-SHA256(secret, "client" + both nonces)
     listener -> client   HMAC-SHA256(secret, "server" + both nonces)
 
-Each part has 32 bytes, and the listener's nonce comes first (docs/control-api.md).
+Each part has 32 bytes, and the listener's nonce comes first (docs/programming/control-api.md).
 
 Rules kept here:
 - the secret is never sent, and each listener has a new secret;

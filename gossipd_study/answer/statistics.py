@@ -1,4 +1,4 @@
-"""A study's statistics as plain data (docs/statistics.md).
+"""A study's statistics as plain data (docs/studies/statistics.md).
 
 All sites have the same. None stands for a figure that is withheld or does not exist.
 """

@@ -38,7 +38,7 @@ class DefaultBase:
     alternative: str
 
 
-# All are under the Apache License 2.0. docs/measurements.md compares them.
+# All are under the Apache License 2.0. docs/measurements/built-in-jobs.md compares them.
 FAST = "timm/resnet18.a1_in1k"
 ENGLISH = "sentence-transformers/all-MiniLM-L6-v2"
 MULTILINGUAL = "sentence-transformers/paraphrase-multilingual-MiniLM-L12-v2"

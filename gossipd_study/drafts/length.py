@@ -9,7 +9,8 @@ from gossipd_study.drafts.exchange import Exchange
 from learner.job.round_length import MAX_STEPS, USUAL_BATCH, round_length
 from learner.job.settings import Data, Training
 
-# One rule for all tables, found on real ones of 150 to 75,000 rows (docs/measurements.md).
+# One rule for all tables, found on real ones of 150 to 75,000 rows
+# (docs/measurements/built-in-jobs.md).
 PASSES = 30  # epochs
 # The most rows that a site goes through in a round. More cost time, and hardly improve the model.
 MAX_ROWS_PER_ROUND = MAX_STEPS * USUAL_BATCH

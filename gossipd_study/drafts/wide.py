@@ -2,7 +2,8 @@
 
 Any model can separate such rows, and its logits then grow without end. So the model is linear, and
 has a strong penalty. A step changes a row's output in proportion to the number of measurements, so
-the rate falls with it. The constants are round numbers from a coarse grid (docs/measurements.md).
+the rate falls with it. The constants are round numbers from a coarse grid
+(docs/measurements/built-in-jobs.md).
 
 Predicted numbers keep the usual draft, which is as good as ridge regression on wide tables.
 

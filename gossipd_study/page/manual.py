@@ -20,6 +20,8 @@ pre {{ padding: 1rem; background: #8882; border-radius: .5rem; white-space: pre-
 table {{ display: block; overflow-x: auto; border-collapse: collapse }} img {{ max-width: 100% }}
 th, td {{ padding: .4rem; border-bottom: 1px solid #8886; text-align: left; vertical-align: top }}
 </style><nav><a href="/manual/index">gossipd manual</a></nav><main>{body}</main></html>"""
+REDIRECT = """<!doctype html><html lang="en"><meta charset="utf-8"><title>gossipd manual</title>
+<meta http-equiv="refresh" content="0; url={address}"><a href="{address}">{address}</a></html>"""
 
 
 def content(path: str) -> tuple[bytes, str] | None:
@@ -34,6 +36,9 @@ def content(path: str) -> tuple[bytes, str] | None:
     elif name in ("", "index"):
         title = "Manual"
         text = _table_of_contents()
+    elif page := manual.find(name):  # a short name, or that of an earlier release
+        address = "/manual/" + page.relative_to(manual.FOLDER).with_suffix("").as_posix()
+        return REDIRECT.format(address=address).encode(), HTML
     else:
         return None
     return FRAME.format(title=html.escape(title), body=_rendered(text)).encode(), HTML

@@ -1,7 +1,7 @@
 """Describes, for the report, which sites have trained a run's model.
 
 Each site signs statements about its training. The daemon sums them up as the `contributions` of
-job.record (docs/results.md), with these keys:
+job.record (docs/studies/results.md), with these keys:
 - "sites": a *part* for each site that trained in this run, with its name, records and rounds;
 - "continues" and "inherited": the earlier runs whose model this one started from, and their parts;
 - "is_complete" and "gaps": whether all sites are known, and why some may be missing;

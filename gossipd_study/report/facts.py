@@ -1,8 +1,8 @@
 """Collects everything that the report on a run needs from the daemon's control API.
 
 A run is one execution of a job. The other modules of the report read only `Facts`, which holds the
-API's results as plain JSON (docs/control-api.md). What the daemon does not know, for example of a
-run that an earlier release trained, is missing or None.
+API's results as plain JSON (docs/programming/control-api.md). What the daemon does not know, for
+example of a run that an earlier release trained, is missing or None.
 """
 
 from __future__ import annotations

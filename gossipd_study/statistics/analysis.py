@@ -3,8 +3,8 @@
 "Table 1" is the table of a clinical paper that describes the patients, column by column.
 
 Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
-sites (see `computation`), so all sites end with the same result. docs/statistics.md describes the
-methods.
+sites (see `computation`), so all sites end with the same result. docs/studies/statistics.md
+describes the methods.
 
 Each owner sets the minimum number of patients behind a published figure. The highest of these
 limits, `min_records`, applies to the whole study. It also holds for what is left of a total when a

@@ -2,8 +2,8 @@
 
 A job names a built-in algorithm, or a class that a user has written. An algorithm's *traits* are
 the properties that checks of the job rely on, such as whether it uses push-sum
-(`learner.job.algorithms`). `base` defines the algorithms' interface, and docs/algorithms.md
-compares them.
+(`learner.job.algorithms`). `base` defines the algorithms' interface, and
+docs/programming/algorithms.md compares them.
 
 The *trainer* holds the models and computes their gradients. In this file, `settings` is the whole
 job. The first argument of a LearnerError is its kind: "job" means that the job is at fault.

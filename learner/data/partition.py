@@ -9,7 +9,8 @@ Rules kept here:
 - only training samples are dealt out, so no part has a held-out one;
 - no part is empty: impossible partitions are refused with advice.
 
-`gossipd.splits` and `splits` have the kinds of partition; docs/laboratory.md describes them.
+`gossipd.splits` and `splits` have the kinds of partition; docs/programming/laboratory.md describes
+them.
 """
 
 from __future__ import annotations

@@ -395,7 +395,8 @@ def _lost_accuracy(job: Job) -> str:
         return ""
     return (
         f"{form} with the rule {job.robust.rule} loses 7 to 14 points of accuracy if the owners'"
-        ' data are very different; gossip.wire = "int8" costs nothing (gossipd manual measurements)'
+        ' data are very different; gossip.wire = "int8" costs nothing (gossipd manual'
+        " measurements/speed)"
     )
 
 

@@ -1,7 +1,7 @@
 """The forms of a round's messages, and the row by which a peer mixes them.
 
 A message's *form* says what its bytes are, and how they enter the mean. The form of a peer's own
-message selects the way of mixing; `docs/architecture.md` has a table of these ways.
+message selects the way of mixing; `docs/reference/architecture.md` has a table of these ways.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 
 All sites take the same number of steps with the same batch size, so that no site drifts further
 towards its own data than another. The constants were measured on tables of 150 to 75,000 rows
-(docs/measurements.md). No torch.
+(docs/measurements/speed.md). No torch.
 """
 
 from __future__ import annotations

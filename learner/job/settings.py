@@ -89,7 +89,8 @@ BASE_SHARES = {"adapters": 0.1, "all": 0.01}
 
 
 def _named(default: str, help: str, known: tuple[str, ...], **more: Any) -> Any:
-    """A setting that names something built in, or code from outside (docs/algorithms.md)."""
+    """A setting that names something built in, or code from outside
+    (docs/programming/algorithms.md)."""
     also = "package.module:name", is_code_reference
     return setting(default, help, choices=known, also=also, **more)
 

@@ -13,8 +13,8 @@ The first row that fits counts:
 | SLOW_S or more | 20 or more local steps, and data that the job says are similar | sparse |
 | another time | | int8 |
 
-docs/measurements.md has the figures behind it: int8 costs no accuracy, and sparse half a point
-with similar data. A format that does not go with the job's other settings is never taken.
+docs/measurements/speed.md has the figures behind it: int8 costs no accuracy, and sparse half a
+point with similar data. A format that does not go with the job's other settings is never taken.
 """
 
 from __future__ import annotations

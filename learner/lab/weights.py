@@ -8,7 +8,7 @@ added to each peer (`learner.lab.liars`). *Push-sum* is an algorithm for directe
 the sender divides its message among its receivers.
 
 This is the only module of `learner` that imports `overlay`. It uses only the pure graph functions,
-which need no links or members (docs/architecture.md).
+which need no links or members (docs/reference/architecture.md).
 
 A `complete` graph has n² weights. With thousands of peers it is slow to set up, and the simulated
 faults `miss` and `loss` repeat that work in every round.

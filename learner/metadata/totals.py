@@ -6,7 +6,7 @@ sites, random *masks* hide each site's part of a total. *Table 1* describes the 
 or by treatment *arm*. The *threshold* is the fewest records on which a shared number may rest.
 
 The study package computes the totals. These texts are in the core, because an owner reads them
-before approving a job (docs/totals.md). No numpy.
+before approving a job (docs/studies/totals.md). No numpy.
 
 The function `revealed` assembles these texts from the constants below. `job.study.expected` has the
 sites that are expected to take part, and only the sites of a *closed* study get its results.

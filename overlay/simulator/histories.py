@@ -12,9 +12,9 @@ relays. It also determines a series of events: crashes, cut connections, long ou
 restores from a backup, changes of address, and short-lived members. The events overlap: the time
 between two events is random, and often too short for the network to heal.
 
-The invariant (docs/failure-detection.md): when the history has ended, two running members belong
-together if one knows an address at which the other answers. Each such group becomes one overlay,
-whose members count exactly each other as alive.
+The invariant (docs/operation/failure-detection.md): when the history has ended, two running members
+belong together if one knows an address at which the other answers. Each such group becomes one
+overlay, whose members count exactly each other as alive.
 
 The history keeps its own list of the addresses that each member has learnt. So if a member wrongly
 forgets an address, the check still expects the member to find the other one.

@@ -34,7 +34,11 @@ def test_a_wheel_holds_nothing_that_an_earlier_build_has_left(tmp_path):
         (tmp_path / name).touch()
     with zipfile.ZipFile(build_wheel(copy_source(tmp_path))) as wheel:
         names = set(wheel.namelist())
-    assert {"daemon/main.py", "gossipd_study/page/files/main.js", "gossipd/docs/start.md"} <= names
+    assert {
+        "daemon/main.py",
+        "gossipd_study/page/files/main.js",
+        "gossipd/docs/guide/speed.md",
+    } <= names
     assert not names & {name.removeprefix("build/lib/") for name in left}
 
 

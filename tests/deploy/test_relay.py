@@ -17,7 +17,7 @@ from tests.system.waiting import wait_until
 
 
 def install_as_the_manual_says(folder):
-    manual = (ROOT / "docs" / "operations.md").read_text()
+    manual = (ROOT / "docs" / "operation" / "operations.md").read_text()
     [command] = [block for block in blocks(manual) if "--no-deps" in block]
     environment = Environment(folder / "environment")
     shutil.copy(wheel_of(), folder)

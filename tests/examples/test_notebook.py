@@ -25,7 +25,7 @@ def test_it_is_committed_without_outputs():
 
 
 def test_it_imports_only_what_the_manual_shows():
-    manual = (ROOT / "docs" / "laboratory.md").read_text()
+    manual = (ROOT / "docs" / "programming" / "laboratory.md").read_text()
     nodes = ast.walk(ast.parse("\n".join(SOURCES)))
     lines = [ast.unparse(node) for node in nodes if isinstance(node, ast.Import | ast.ImportFrom)]
     ours = [line for line in lines if not re.match(r"import (matplotlib|numpy)\b", line)]

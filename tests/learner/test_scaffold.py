@@ -28,7 +28,7 @@ def opposition(gradient, move):
 
 
 def reference(gradients, w, x, lr):
-    """The equations of docs/algorithms.md. Yields the models after each round."""
+    """The equations of docs/programming/algorithms.md. Yields the models after each round."""
     c = capped = m = beta = numpy.zeros_like(x)
     gain = 0
     limit = 0.8

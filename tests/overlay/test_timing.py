@@ -4,7 +4,8 @@ import pytest
 
 from overlay.timing import PROFILES, Profile
 
-# As the docstrings and docs/failure-detection.md promise: beats and trips, then lan, local, wan.
+# As the docstrings and docs/operation/failure-detection.md promise: beats and trips, then lan,
+# local, wan.
 SECONDS = {
     "heartbeat_s": (1, 0, 1.0, 0.5, 2.0),
     "trip_s": (0, 1, 0.1, 0.1, 0.5),

@@ -59,14 +59,14 @@ from torch import nn
 def build(input_shape, classes, **options):
     return nn.Sequential(nn.Flatten(), nn.Linear(prod(input_shape), classes))
 """
-# What a reader has done before, who is sent to these parts of tour.md.
+# What a reader has done before, who is sent to these parts of first-network.md.
 BEFORE = {
-    "[the tour's network](tour.md)": [
+    "[the tour's network](": [
         "gossipd start --data-dir tour/alice --name alice --job examples/tour.toml",
         "gossipd start --data-dir tour/bob --name bob --join TICKET",
         "gossipctl wait --round 200",
     ],
-    "[the tour's model](tour.md#train-on-a-table)": [
+    "[the tour's model](": [
         "gossipd init ward --data ward.csv --predict outcome",
         "gossipd start --data-dir ward/alice --name alice --config ward/gossipd.toml --job"
         " ward/job.toml",

@@ -111,7 +111,7 @@ def test_the_last_mean_takes_the_form_of_its_like(daemons):
 
 
 def test_the_program_of_the_manual_prints_what_it_says(tmp_path_factory):
-    page = (ROOT / "docs/average.md").read_text("utf-8")
+    page = (ROOT / "docs/programming/average.md").read_text("utf-8")
     program = re.search(r"```python\n(.*?)```", page, re.S)[1]
     folder = tmp_path_factory.mktemp("a")
     printed = subprocess.check_output([sys.executable, "-c", program], cwd=folder, timeout=120)

@@ -22,9 +22,10 @@ from tests.system.documents import (
 
 TEXTS = {name: path.read_text("utf-8") for name, path in PAGES.items()}
 REFERENCE = {f"{name}.md" for name in manual.contents()["Reference"]}
+MEASUREMENTS = {f"{name}.md" for name in manual.contents()["Measurements"]}
 # These describe no task with a command that prints something.
-WITHOUT_EXAMPLE = REFERENCE | {"installing.md", "guide/speed.md"}
-FOLLOWED_ELSEWHERE = {"start.md"}  # by test_start_page.py, on three machines
+WITHOUT_EXAMPLE = REFERENCE | MEASUREMENTS | {"operation/installing.md", "guide/speed.md"}
+FOLLOWED_ELSEWHERE = {"no-code/table-on-several-machines.md"}  # by test_start_page.py
 
 
 def documents_to_follow():

@@ -157,7 +157,7 @@ print(count)
 @pytest.mark.parametrize("reaches_all", [False, True])
 def test_the_manuals_batch_file_passes_sigterm_on_once(tmp_path, reaches_all):
     root = Path(__file__).parents[2]
-    manual = (root / "docs/operations.md").read_text()
+    manual = (root / "docs/operation/operations.md").read_text()
     batch = re.search(r"```bash\n(#!/bin/bash\n#SBATCH.*?)```", manual, re.S)[1]
     (tmp_path / "ticket").touch()
     (tmp_path / "count.py").write_text(COUNTING)

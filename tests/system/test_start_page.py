@@ -1,4 +1,5 @@
-"""docs/start.md, taken literally: three owners on three machines, each a user of its own.
+"""docs/no-code/table-on-several-machines.md, taken literally: three owners on three machines, each
+a user of its own.
 
 A machine is a network namespace. Only the installation is skipped: .ci/release tries it.
 """
@@ -22,7 +23,7 @@ from tests.system.documents import ROOT, steps
 from tests.system.namespaces import open_internet
 from tests.system.waiting import wait_until
 
-PAGE = (ROOT / "docs" / "start.md").read_text()
+PAGE = (ROOT / "docs" / "no-code" / "table-on-several-machines.md").read_text()
 # Other users may not enter the folder in which Python is installed.
 AS_USER = ("setpriv", "--clear-groups", "--inh-caps=+dac_read_search",
            "--ambient-caps=+dac_read_search")  # fmt: skip

@@ -257,8 +257,8 @@ class Provenance:
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
     def to_json(self) -> SignedRecord:
-        """Return the record for the control API and `gossipctl verify`. docs/results.md explains
-        the keys."""
+        """Return the record for the control API and `gossipctl verify`. docs/studies/results.md
+        explains the keys."""
         statements = {signed.peer: signed.read() for signed in self.signed}
         trained = [statement for statement in statements.values() if statement.rounds]
         deltas = [statement.delta for statement in statements.values()] + [

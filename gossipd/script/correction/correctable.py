@@ -20,8 +20,8 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 # The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
-# (docs/measurements.md): in the daemon's learner process, and in the memory that the learner shares
-# with the script.
+# (docs/measurements/speed.md): in the daemon's learner process, and in the memory that the learner
+# shares with the script.
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and during one

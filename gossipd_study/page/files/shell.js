@@ -56,7 +56,7 @@ export function startView(view, { onStatus, onOpen, onEvent, isOfUser = false })
   const stop = h("button.plain", { id: "stop", hidden: true, onclick: askToStop }, "Stop");
   const home = h("a", { id: "home", hidden: true, "aria-current": view === HOME ? "page" : null }, HOME);
   const links = Object.entries(VIEWS).map(([name, path]) => h("a", { href: path + (daemon.job && `?${new URLSearchParams({ job: daemon.job })}`), "aria-current": name === view ? "page" : null }, name));
-  fill($("bar"), who, h("nav", { "aria-label": "Views" }, home, view !== HOME && links, h("a", { href: "manual/questions", target: "_blank" }, "Help"), stop));
+  fill($("bar"), who, h("nav", { "aria-label": "Views" }, home, view !== HOME && links, h("a", { href: "manual/studies/questions", target: "_blank" }, "Help"), stop));
   const resuming = document.body.appendChild(h("footer", { id: "resuming" }));
   const showWaysBack = () => {
     home.hidden = !daemon.homeAddress;

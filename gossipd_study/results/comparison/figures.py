@@ -1,7 +1,7 @@
 """From the outputs of several models on the same records to the result of a comparison.
 
-docs/metrics.md describes the result. Its keys `figure`, `all`, `gains`, `classes` and `last` are
-those of earlier releases, which had one figure with a symmetric interval.
+docs/no-code/metrics.md describes the result. Its keys `figure`, `all`, `gains`, `classes` and
+`last` are those of earlier releases, which had one figure with a symmetric interval.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Computes *measures* for each client (peer) of a simulated run: how unusual its data are, how its
 update compares with the others, how flat the loss is around its model, and what it contributes to
-the average. docs/laboratory.md explains each measure.
+the average. docs/programming/laboratory.md explains each measure.
 
 A `Snapshot` has all clients' models in one round: at its `start`, after the `local` steps, and
 `mixed` after the exchange. The *barrier* between two models is how far the loss rises on the

@@ -12,7 +12,7 @@ from learner.errors import LearnerError
 from learner.job.reading import job_from_table
 from learner.lab.run import run
 
-GUIDE = Path(__file__).parents[3] / "docs" / "algorithms.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "programming" / "algorithms.md"
 
 
 def own(name, **options):

@@ -301,11 +301,13 @@ def test_no_method_of_the_page_takes_a_path_or_a_command():
 
 async def test_the_manual_is_served_with_its_anchors_and_nothing_beside_it(page):
     async with page() as (server, _):
-        paths = ["studies.md", "", "images/peer.svg", "conf.py", "../README", "images/../conf.py"]
+        paths = ["studies/studies.md", "", "images/peer.svg", "home"]
+        paths += ["conf.py", "../README", "images/../conf.py"]
         replies = [await request(server, "", "GET", f"/manual/{path}") for path in paths]
-    assert [reply.status for reply in replies] == [200, 200, 200, 404, 404, 404]
+    assert [reply.status for reply in replies] == [200, 200, 200, 200, 404, 404, 404]
     assert b'<h1 id="studies">' in replies[0].body
-    assert b'href="/manual/studies"' in replies[1].body
+    assert b'href="/manual/studies/studies"' in replies[1].body
+    assert b"url=/manual/studies/browser-page" in replies[3].body
 
 
 async def test_without_its_library_the_manual_is_served_as_text(page, monkeypatch):
@@ -314,7 +316,7 @@ async def test_without_its_library_the_manual_is_served_as_text(page, monkeypatc
         reply = await request(server, "", "GET", "/manual/index")
     assert reply.status == 200
     assert b"<pre># Manual" in reply.body
-    assert b'href="/manual/studies"' in reply.body
+    assert b'href="/manual/studies/studies"' in reply.body
 
 
 @pytest.mark.parametrize(

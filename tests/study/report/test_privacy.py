@@ -4,7 +4,7 @@ from pathlib import Path
 
 from gossipd_study.report.privacy import KINDS
 
-PAGE = Path(__file__).parents[3] / "docs" / "privacy.md"
+PAGE = Path(__file__).parents[3] / "docs" / "protection" / "privacy.md"
 
 
 def test_the_page_lists_every_kind_of_what_is_sent():
