@@ -1,24 +1,19 @@
-"""Certificates (X.509, RFC 5280) of one network: who is a member, in which role, and until when.
+"""Issues and verifies the certificates (X.509, RFC 5280) that make a peer a member of a network.
 
-A network is identified by its certificate *authority*: the network's id is the hash of the
-authority's key. The *founder*, the peer that created the network, holds that key. It certifies
-ordinary members and *issuers*, and an issuer can certify further members. An issuer's certificate
-is a CA certificate with path length zero, so an issuer cannot appoint further issuers.
+The network's id is the hash of its authority's key, which the founder holds. The founder certifies
+ordinary members and issuers. An issuer certifies only ordinary members.
 
-`certify` issues a chain, and `check_chain` verifies one. `read_chain` only reads a chain, and
-checks no signature. A certificate's *path length* is the number of CA certificates that may follow
-below it. Here it is 1 for the authority, 0 for the founder and the issuers, and None for an
-ordinary member, whose certificate is no CA certificate.
+A certificate's path length enforces that. It is 1 for the authority, 0 for the founder and the
+issuers, and None for an ordinary member, whose certificate is no CA certificate.
 
 Rules kept here:
 - a certificate has the id of its key as its common name, and the member's role as its
   organizational unit. The id is always computed from the key, and never read from the name. The
-  certificate may name the member's *site*, such as a hospital, as its organization;
-- a *relay*, a member that only forwards connections, has the role member and the title `relay` (OID
-  2.5.4.12 in its subject). Releases before protocol version 20 ignore the title, whereas they would
-  take a new role for a forgery;
-- a *chain* is the member's certificate, followed by its issuer's certificate if an issuer made it.
-  Both are DER, and the authority's certificate is not included;
+  certificate may name the member's site as its organization;
+- a relay-only member has the role member and the title `relay` (OID 2.5.4.12 in its subject).
+  Releases before protocol version 20 ignore the title, whereas they would take a new role for a
+  forgery;
+- the certificates of a chain are DER, and the authority's certificate is not among them;
 - a certificate expires no later than its issuer's certificate. Its validity begins `BACKDATED`
   before it was made, because the issuer's clock may be ahead of other peers' clocks.
 """
@@ -62,7 +57,7 @@ RELAY = "relay"  # the title in a relay's certificate
 
 
 class BadCertificate(Exception):
-    """A chain does not make its owner a member. Programs may rely on `kind`, which is "malformed",
+    """A chain does not make its peer a member. Programs may rely on `kind`, which is "malformed",
     "foreign" (from another authority), "expired" or "early" (not valid yet).
     """
 
@@ -114,7 +109,6 @@ def certify(
         raise ValueError("only the network's founder appoints issuers")
     issuer_certificate = _load(issuer[0] if issuer else authority)
     now = datetime.datetime.now(datetime.UTC)
-    # A certificate expires no later than its issuer's certificate.
     end = min(now + datetime.timedelta(seconds=lifetime_s), issuer_certificate.not_valid_after_utc)
     path_length = None if role == "member" else 0
     name = _name(key_id(public_key), role, site, is_relay=is_relay)
@@ -141,7 +135,8 @@ def check_chain(chain: Chain, authority: bytes, now: float) -> Certified:
 
 @functools.lru_cache(maxsize=4096)
 def read_chain(chain: Chain) -> Certified:
-    """Return the contents of a chain that was verified before. Raises BadCertificate."""
+    """Return the contents of a chain that was verified before, without checking a signature. Raises
+    BadCertificate."""
     return _read(_parsed_chain(chain))
 
 

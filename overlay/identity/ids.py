@@ -1,9 +1,8 @@
 """Peer ids and network ids, and their written form for people.
 
 An id is the SHA-256 of an Ed25519 public key in lower-case base32: 52 characters, no padding. A
-peer's id comes from the peer's own key, and a network's id from the key of its certificate
-authority. A peer proves its id with its key when it opens a link. Its name, in contrast, is only a
-label.
+peer's id comes from the peer's own key, and a network's id from the key of its authority. A peer
+proves its id with its key when it opens a link. Its name, in contrast, is only a label.
 
 For people, an id is written in groups of six with two check digits (ISO/IEC 7064, MOD 1271-36),
 which detect typing errors. A network without TLS has random ids, which cannot be proved.
@@ -17,8 +16,7 @@ import re
 import secrets
 
 SIGNATURE_BYTES = 64  # Ed25519, RFC 8032
-# The most certificates in a chain: the member's own, and the certificate of the member that issued
-# it.
+# The most certificates in a chain: the member's and its issuer's.
 MAX_CHAIN = 2
 ID_PATTERN = re.compile(r"[a-z2-7]{52}")
 _LETTERS = "0123456789abcdefghijklmnopqrstuvwxyz"

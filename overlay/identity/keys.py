@@ -1,11 +1,10 @@
-"""Ed25519 keys (RFC 8032): a peer's own, and that of a network's certificate authority.
+"""Stores the Ed25519 keys (RFC 8032) of peers and authorities, and makes and checks signatures.
 
 Rules kept here:
 - a private key is written once and atomically, to a file that only this user can read. A key file
   that other users can read is refused;
 - a signature covers the msgpack encoding of a list: the signature's purpose, the network's id, and
-  then the fields of the statement (`words`). So no signature is valid for another purpose or
-  another network.
+  then the signed fields (`words`). So no signature is valid for another purpose or another network.
 """
 
 from __future__ import annotations
@@ -65,8 +64,7 @@ def sign(key: Ed25519PrivateKey, purpose: str, network: str, words: Sequence[obj
 def is_signed(
     public_key: bytes, signature: bytes, purpose: str, network: str, words: Sequence[object]
 ) -> bool:
-    """Return whether `signature` is the key's signature of `words`,
-    for this purpose and network."""
+    """Return whether `signature` is the key's signature of `words` for this purpose and network."""
     data = _signed_bytes(purpose, network, words)
     check = _is_valid if len(data) <= MAX_REMEMBERED_BYTES else _is_valid.__wrapped__
     return check(public_key, signature, data)

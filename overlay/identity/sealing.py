@@ -1,5 +1,4 @@
-"""Encrypts a small secret for one member with HPKE (RFC 9180), so that other members can forward it
-without reading it.
+"""Encrypts a small secret for one member (HPKE, RFC 9180), so that others can forward it unread.
 
 A member has only an Ed25519 key, which can sign but not encrypt. So an X25519 key is derived from
 it. The private key is derived as in RFC 8032 (section 5.1.5). The public key follows from the map
