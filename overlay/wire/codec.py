@@ -1,11 +1,8 @@
 """Encodes the messages between peers as msgpack arrays, and decodes them strictly.
 
-A message is a frozen `msgspec.Struct` (see `Packed`). Its *tag* is a short string that names its
-type. Peers of different releases may speak different *protocol versions*; each connection uses the
-lower one.
-
 Rules kept here:
-- a message is `[tag, field, …]`, in the order of its fields; structs inside it have no tag;
+- a message is `[tag, field, …]`: a short string that names its type, and then its fields in their
+  order. Structs inside it have no tag;
 - data are always decoded with their expected type. msgspec then checks every value against its
   field's annotation while it decodes, so invalid data takes no memory. Decoded without a type, a
   megabyte of nested empty lists would unpack to 68 MB;
@@ -13,8 +10,8 @@ Rules kept here:
   they are also checked in the messages that a peer builds itself;
 - every error in the data raises the same exception type, WireError;
 - a struct only ever gets new fields at its end, each with a default and the protocol version that
-  added it (`since`). `encode` leaves them out for a peer of an older version, which would refuse
-  the message.
+  added it (`since`). A connection uses the lower of its two peers' versions, and `encode` leaves
+  out newer fields, because the older peer would refuse the message.
 """
 
 from __future__ import annotations
@@ -123,6 +120,6 @@ def _last_addition(kind: Any) -> int:
 
 
 def _added_in(annotation: Any) -> int:
-    """Return the protocol version in a field's `since` mark; 0 if the field has no such mark."""
+    """Return the protocol version in a field's `since` annotation; 0 if it has none."""
     marks = getattr(annotation, "__metadata__", ())
     return max(((mark.extra or {}).get("since", 0) for mark in marks), default=0)

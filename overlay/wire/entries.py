@@ -1,15 +1,6 @@
-"""Defines the entries of the member table, which peers also send to each other: records and fates.
+"""Member entries and fates: what a member table holds, and what peers send each other about it.
 
-A `MemberEntry` describes a member. The member writes and signs it itself. A `Fate` is the member's
-state if it is not alive. A suspect or dead member's fate carries *votes*: the signed accusations of
-its *observers*, the neighbours that watch its heartbeats. The fate of a member that has left
-carries its own signature. Records and fates are separate, so that the news of a death is short. The
-*incarnation* is a counter with which a member refutes a suspicion. A *revoked* member was excluded
-from the network.
-
-`Packed` is the base class of the structures that peers send to each other. Their `__post_init__`
-also runs when a message is decoded, so it checks the form of untrusted input. Signatures are
-verified elsewhere, in `overlay.membership.verification`.
+A member writes and signs its own entry. Its fate is separate, so that the news of a death is short.
 
 Rules kept here (SWIM, Das et al., DSN 2002, section 4.2):
 - a higher incarnation supersedes a lower one, whatever its state;
@@ -28,8 +19,7 @@ from overlay.wire.codec import Packed
 
 MAX_NAME = 64
 MAX_INCARNATION = 2**53
-# A member has six observers, its neighbours in the overlay graph. More than half of them are a
-# quorum.
+# A member has six observers. More than half of them are a quorum.
 MAX_VOTES = 6
 # Observers that must agree before a member is suspected: one that got no answer, and one that was
 # asked to check (SWIM's direct and indirect probe).
@@ -56,7 +46,7 @@ class MemberEntry(Packed, frozen=True):
     - `addresses` are dialled in order. Each is `wss://host:port`, or `relay://MEMBER` for another
       member that passes connections on to this one.
     - `learner` says whether the member trains.
-    - `part` is the zero-based part of a shared data set that the member claims; −1 for none.
+    - `part` is the zero-based number of the data set's part that the member claims; −1 for none.
     - `chain` is the certificate chain that proves its membership (see `certificates`).
     - `signature` is the member's own signature over all other fields. `chain` and `signature` are
       empty in a network without TLS.
@@ -138,9 +128,9 @@ def check_word(author: str, incarnation: int, signature: bytes) -> None:
 class Fate(Packed, frozen=True):
     """The state of a member in `incarnation`; `state` is never alive.
 
-    For a death, `votes` are the signed accusations of the observers. For a member that has left,
-    they hold its own signature. Two fates with the same member, incarnation and state are equal,
-    whatever their votes.
+    For a suspicion or a death, `votes` are the signed accusations of the observers. For a member
+    that has left, they hold its own signature. Two fates with the same member, incarnation and
+    state are equal, whatever their votes.
     """
 
     peer_id: str
@@ -186,7 +176,6 @@ class Fate(Packed, frozen=True):
         """Whether this supersedes `other`, a fate of the same member."""
         if other is None:
             return True
-        # The module's rules: the incarnation decides first, and then the rank of the state.
         rank = (self.incarnation, GRAVITY[self.state])
         return rank > (other.incarnation, GRAVITY[other.state])
 

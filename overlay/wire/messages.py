@@ -1,19 +1,12 @@
 """Defines the messages between two peers, with their size limits and their codecs.
 
-Two neighbours are connected by two websockets. The *control link* carries the messages of
-`CONTROL`. Each has at most 64 KiB, so a heartbeat never waits behind a large message. The *data
-link* carries the messages of `DATA`: *blobs* (large data, such as models), in chunks that the
-receiver has asked for. The messages of `RELAY` go to a *relay*, a member that connects two peers
-that cannot dial each other.
-
-Each peer has a *table* of all members, and a *digest* (hash) of it, by which neighbours notice that
-their tables differ. A *record* is a member's description of itself, and a *fate* says that a member
-is suspect, dead or has left; the module `records` defines both. As in SWIM, a member refutes a
-suspicion by raising its *incarnation* number.
+A control link carries the messages of `CONTROL`. Each has at most 64 KiB, so a heartbeat never
+waits behind a large message. A data link carries the messages of `DATA`, which transfer blobs in
+chunks. The messages of `RELAY` are between a peer and a relay.
 
 In the messages of a data link, the *sender* is the peer that has the blob, and the *receiver* is
-the peer that wants it. Elsewhere, these words refer to the message itself. A field marked
-`since(n)` exists from protocol version n on.
+the peer that wants it. A field with `since(n)` exists from protocol version n on. The fields
+`record` and `records` hold member entries.
 """
 
 from __future__ import annotations
@@ -35,8 +28,7 @@ PROTOCOL_VERSION = 23
 OLDEST_VERSION = 12
 # Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
 AT_ONCE_SINCE = 18
-# Since this version, members distinguish dedicated relays from other members, and forward new peers
-# to issuers, the members that may sign certificates.
+# Since this version, members recognize relay-only members, and forward new peers to issuers.
 RELAYS_SINCE = 20
 SUBPROTOCOL = "gossipd.1"
 CONTROL_PATH = "/control"
@@ -47,8 +39,8 @@ MAX_CONTROL_BYTES = 64 * 1024
 # Larger chunks are a little faster, and delay the end of a cancelled transfer.
 CHUNK_BYTES = 512 * 1024
 MAX_DATA_BYTES = CHUNK_BYTES + 4096
-# Two member tables are compared in this many parts, with one digest per part. 64 digests are 0.6
-# KB. At 10,000 members, one difference causes the 160 records of its part to be sent.
+# Two member tables are compared in this many buckets, with one digest per bucket. 64 digests are
+# 0.6 KB. At 10,000 members, one difference causes the 160 entries of its bucket to be sent.
 BUCKETS = 64
 # The upper limit of `age_s` and `hold_s` in a `Candidacy`.
 MAX_SAID_S = 3600.0
@@ -85,7 +77,7 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     version: int
     # The network's id; '' for a peer that has no network yet.
     network: str
-    # The sender's own record.
+    # The sender's own member entry.
     record: MemberEntry
     # Changes with every start of the sender's process.
     instance: bytes
@@ -153,7 +145,7 @@ class Heartbeat(Packed, frozen=True, tag="hb"):
 
 
 class Accusation(Packed, frozen=True):
-    """The neighbour `observer` reports that the member `subject` seems to have failed.
+    """The member `observer` reports that the member `subject` seems to have failed.
 
     With `refused`, the subject's port refuses connections. Otherwise the subject is silent.
     """
@@ -177,7 +169,7 @@ class Accusation(Packed, frozen=True):
 
 class News(Packed, frozen=True, tag="news"):
     """Changes of the member table that are new to the sender. If they are new to the receiver too,
-    it passes them on. Records are applied before fates.
+    it passes them on. Entries are applied before fates.
     """
 
     records: tuple[MemberEntry, ...]
@@ -186,8 +178,8 @@ class News(Packed, frozen=True, tag="news"):
 
 
 class SyncRequest(Packed, frozen=True, tag="sync?"):
-    """The digests of the parts of the sender's table. The receiver answers with its entries in the
-    parts that differ."""
+    """The digests of the buckets of the sender's table. The receiver answers with its entries in
+    the buckets that differ."""
 
     digests: tuple[int, ...]
 
@@ -199,7 +191,7 @@ class SyncRequest(Packed, frozen=True, tag="sync?"):
 
 
 class SyncPage(Packed, frozen=True, tag="sync"):
-    """The sender's entries in the parts of the table that differ. They may be old, so the receiver
+    """The sender's entries in the buckets that differ. They may be old, so the receiver
     first treats a death in them as a suspicion."""
 
     records: tuple[MemberEntry, ...]
@@ -263,9 +255,8 @@ class DataWelcome(Packed, frozen=True, tag="welcome"):
 
 
 class Want(Packed, frozen=True, tag="want"):
-    """Requests a blob: the one with this `version` in `stream`, a series of blobs of the job
-    `scope`. Version −1 means the newest. `request` is a number that all messages of this transfer
-    repeat.
+    """Requests a blob: the one with this `version` in the `stream` of the job `scope`. Version −1
+    means the newest. `request` is a number that all messages of this transfer repeat.
 
     With `at_once`, the sender sends the chunks without waiting for an Accept. It starts at `offset`
     if the blob has this `digest`, which resumes an interrupted transfer. With `ahead`, a version
@@ -292,10 +283,9 @@ class Offer(Packed, frozen=True, tag="offer"):
     """Describes a requested blob. The receiver compares it with its own layout before it allocates
     memory.
 
-    `layout` is a digest of the structure of the data. `weight` is the number of samples that the
-    sender has trained on. `digest` identifies the blob, so that an interrupted transfer can be
-    resumed. It is the BLAKE2b-128 of the whole blob, or a random number on a TLS connection, which
-    checks the data itself.
+    `weight` is the number of records that the sender has trained on. `digest` identifies the blob,
+    so that an interrupted transfer can be resumed. It is the BLAKE2b-128 of the whole blob, or a
+    random number on a TLS connection, which checks the data itself.
     """
 
     request: int
@@ -390,7 +380,7 @@ class Joined(Packed, frozen=True, tag="joined"):
 class Meet(Packed, frozen=True, tag="meet"):
     """The relay tells a peer to dial the other peer now at this IP address and port, from the port
     of this connection. The other peer does the same. An empty host means that both are behind the
-    same router; the peer then dials the addresses in the other's record.
+    same router; the peer then dials the addresses in the other's member entry.
     """
 
     host: Text

@@ -1,19 +1,11 @@
-"""Defines a *revocation*, the signed statement that excludes a member from the network, and checks
-who may sign one and how long it must last.
-
-The *authority* is the network's root key. An *issuer* is a member that may sign certificates for
-others; a *plain* member may not. A member's *record* is its signed description of itself, which
-includes its certificate chain. A peer id is derived from a key, so a member that changes its key
-gets a new id, its *successor*.
-
-A revocation's *author* is its signer. `is_authorised` checks the rules below for a
-revocation that another peer has sent.
+"""Defines a revocation, and checks who may sign one and how long it must last.
 
 Rules kept here:
-- the network's authority revokes any member. An issuer revokes plain members that it certified. A
-  member revokes itself when it changes its key, and names the new key's id, its successor. The new
-  key signs that too: otherwise a member could name others, who would be excluded with it;
-- an issuer proves by the member's own signed record that the member uses a certificate of that
+- the network's authority revokes any member. An issuer revokes the ordinary members that it has
+  certified;
+- a member revokes itself when it changes its key, and names the new key's id, its *successor*. The
+  new key signs that too: otherwise a member could name others, who would be excluded with it;
+- an issuer proves by the member's own signed entry that the member uses a certificate of that
   issuer. Otherwise the issuer could certify any member's key unasked, and then revoke that member;
 - a revocation ends when none of the member's certificates can be valid any more. A revocation that
   ends earlier is rejected: a member could change its key, and later return under the old key.
@@ -58,7 +50,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
     - `chain` is the certificate chain of the member that signed this; empty if the authority
       signed.
-    - `subject` is the record of the revoked member. An issuer adds it as proof that it certified
+    - `subject` is the entry of the revoked member. An issuer adds it as proof that it certified
       the member.
     - `ends_at` is 0 in a revocation of protocol version 6; see `end`.
     - `successor` is the id of the member's new key; '' unless the member changes its key.
@@ -76,7 +68,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
     consent: bytes = b""
 
     def __post_init__(self) -> None:
-        """Check the form of the fields. msgspec also calls this for each decoded revocation."""
+        """Check the form of the fields."""
         if not is_id(self.peer_id) or (self.successor and not is_id(self.successor)):
             raise ValueError("peer id of the wrong form")
         if not 0 <= self.at < 2**53 or not 0 <= self.ends_at <= self.at + LONGEST_S:
@@ -191,11 +183,12 @@ def _has_successor_consented(revocation: Revocation, network: str) -> bool:
 def _is_issuers_member(
     author: Certified, revocation: Revocation, authority: bytes, network: str
 ) -> bool:
-    """Return whether the revoked member is a plain member that uses a certificate which `author`
-    has issued, and whether the revocation outlasts its certificates. Raises BadCertificate.
+    """Return whether the revoked member is an ordinary member that uses a certificate which
+    `author` has issued, and whether the revocation outlasts its certificates. Raises
+    BadCertificate.
     """
     entry = revocation.subject
-    # The issuer must attach the revoked member's record as proof, and may name no successor.
+    # The issuer must attach the revoked member's entry as proof, and may name no successor.
     if entry is None or entry.peer_id != revocation.peer_id or revocation.successor:
         return False
     # Verify the member's chain at the start of its validity, so that an expired chain passes too.
@@ -204,8 +197,8 @@ def _is_issuers_member(
     if revocation.end < end_of(revocation.at, member):
         return False
     return (
-        # The chain is that of a plain member, the author has issued it, and the member has signed
-        # the record with this chain in it.
+        # The chain is that of an ordinary member, the author has issued it, and the member has
+        # signed the entry with this chain in it.
         (member.peer_id, member.role) == (entry.peer_id, "member")
         and author.peer_id in member.issuers
         and is_signed(member.public_key, entry.signature, ENTRY, network, entry.words)
