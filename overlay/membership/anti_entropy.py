@@ -1,30 +1,23 @@
-"""Repairs differences between two member tables, part by part.
-
-Every peer keeps a table of all members. It has each member's *record* (its signed name, addresses
-and incarnation number) and, unless the member is alive, its *fate* (suspect, dead or left, with the
-signatures that prove it). A table is divided into *parts* by the members' ids, and each part has a
-hash, its *digest*. A *page* is one message with table entries.
+"""Repairs differences between two member tables, bucket by bucket.
 
 Changes are broadcast only once, so a peer misses them if a link breaks or the network is
 partitioned. The digests in heartbeats show that two tables differ (`overlay.machine.link_states`).
-One peer then sends the digests of all parts of its table, and the other peer answers with its
-entries in the parts that differ.
+One peer then sends the digests of all its buckets, and the other peer answers with its entries and
+fates in the buckets that differ. `overlay.detection` decides which of these fates to accept.
 
 Rules kept here:
 - a peer sends at most one request per round trip, because the answer usually repairs the
   differences to other neighbours too;
-- a new peer, which knows few members, gets the whole table. That includes the records of dead
-  members, so that it can dial them later. Other peers know these records already;
-- the record and the fate of a dead member are in the same page, so that the member never counts as
+- a new peer, which knows few members, gets the whole table. That includes the entries of dead
+  members, so that it can dial them later. Other peers know these entries already;
+- the entry and the fate of a dead member are in the same page, so that the member never counts as
   alive in between;
 - a fate is sent with signatures that the receiver can verify (`Membership.testimony`);
 - a dead member that was unknown here is only stored, and is not broadcast;
-- if a neighbour lists an earlier incarnation of a dead member, it is sent the latest record and the
+- if a neighbour lists an earlier incarnation of a dead member, it is sent the latest entry and the
   fate;
-- in a part that differs, a member whose certificate has expired is declared dead. A neighbour that
-  does not know that member could never accept its record, so the tables would differ for ever.
-
-Pure: time is an argument. `detection` decides which fates in a page to accept.
+- in a bucket that differs, a member whose certificate has expired is declared dead. A neighbour
+  that does not know that member could never accept its entry, so the tables would differ for ever.
 
 Source: anti-entropy as in Demers et al., PODC 1987, section 1.3.
 """
@@ -42,8 +35,8 @@ from overlay.timing import Profile
 from overlay.wire.entries import Fate, MemberEntry, State
 from overlay.wire.messages import BUCKETS, Revoked, SyncPage, SyncRequest
 
-# For each request, this peer checks the certificates in at most this many parts. A part of a table
-# with 10,000 members takes about 15 ms.
+# For each request, this peer checks the certificates in at most this many buckets. A bucket of a
+# table with 10,000 members takes about 15 ms.
 MAX_CHECKED_PARTS = 4
 
 
@@ -54,7 +47,7 @@ class AntiEntropy:
         self._known = known
         self._trip_s = profile.trip_s
         self._asked_at = -math.inf
-        self._checked_part = 0  # the last part that was checked for expired certificates
+        self._checked_part = 0  # the last bucket that was checked for expired certificates
 
     def ask(self, now: float) -> SyncRequest | None:
         """The request to a neighbour whose table differs; None if the last one was just sent."""
@@ -64,20 +57,20 @@ class AntiEntropy:
         return SyncRequest(self._known.table.digests)
 
     def answer(self, request: SyncRequest) -> list[Revoked | SyncPage]:
-        """This table's entries in the parts that differ; revocations come first."""
+        """This table's entries in the buckets that differ; revocations come first."""
         table = self._known.table
-        # An empty part has the digest 0, so a peer with mostly empty parts is new.
+        # An empty bucket has the digest 0, so a peer with mostly empty buckets is new.
         is_newcomer = request.digests.count(0) > BUCKETS // 2
         parts = range(BUCKETS) if is_newcomer else table.differing(request.digests)
         return [*_revocations(table, parts), *_rows(table, parts, with_gone=is_newcomer)]
 
     def find_expired(self, request: SyncRequest, now: float) -> None:
-        """Declare members with expired certificates dead, in a few of the parts that differ."""
+        """Declare members with expired certificates dead, in a few of the buckets that differ."""
         table = self._known.table
         if table.has_expired(table.me):  # this peer's clock may be wrong
             return
         parts = table.differing(request.digests)
-        # Start after the part that was checked last: the stable sort moves the others to the end.
+        # Start after the bucket checked last: the stable sort moves the others to the end.
         parts.sort(key=lambda part: part <= self._checked_part)
         parts = parts[:MAX_CHECKED_PARTS]
         if not parts:
@@ -89,7 +82,7 @@ class AntiEntropy:
         self._known.judge(fates, "", now, tell=False)
 
     def learn(self, page: SyncPage, source: str, now: float) -> list[MemberEntry]:
-        """Store the records from a page of a neighbour's table, and return the records of the
+        """Store the entries from a page of a neighbour's table, and return the entries of the
         members that are live in that table. An unknown member that the page lists as dead or left
         is stored in that state.
         """
@@ -102,7 +95,7 @@ class AntiEntropy:
             if fate is None or fate.is_live or fate.incarnation < entry.incarnation:
                 live.append(entry)
                 self._known.learn(entry, source, now)
-            # It is gone there, and known here. Take only the record: the failure detector decides
+            # It is gone there, and known here. Take only the entry: the failure detector decides
             # whether to accept the fate.
             elif table.get(entry.peer_id) is not None:
                 self._known.learn(entry, source, now)
@@ -114,7 +107,7 @@ class AntiEntropy:
         return live
 
     def corrections(self, live: Iterable[MemberEntry]) -> list[SyncPage]:
-        """Build pages that correct a neighbour. `live` has the records that the neighbour lists as
+        """Build pages that correct a neighbour. `live` has the entries that the neighbour lists as
         live. If this peer knows a later incarnation of such a member as dead or left, the pages
         have that entry.
         """
@@ -135,12 +128,10 @@ def _revocations(table: Membership, parts: Iterable[int]) -> list[Revoked]:
 
 
 def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
-    """Build the pages for these parts of the table. `with_gone` also includes the records of
-    members that are dead or have left.
-    """
-    entries = []  # the records of live members
-    fates = []  # fates that are not paired with a record
-    rows = []  # (record, fate) of members that are gone; each pair must stay in one page
+    """Build the pages for these buckets. `with_gone` adds the entries of absent members."""
+    entries = []  # of live members
+    fates = []  # fates that are not paired with an entry
+    rows = []  # (entry, fate) of absent members; each pair must stay in one page
     for member in table.parts(parts):
         fate = table.testimony(member.entry.peer_id)
         if member.is_live:

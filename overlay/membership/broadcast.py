@@ -1,20 +1,12 @@
-"""Collects the *news* that this peer floods to its neighbours, and sends it in batches.
-
-News has four kinds:
-- a changed *record*, which is a member's signed name and addresses;
-- a *fate*, which says that a member is suspect, is dead or has left;
-- an *accusation*, by which one member reports that another does not answer;
-- a *revocation*, which excludes a member for good.
-
-A *flush* sends all waiting news, and a *page* is as much news as fits into one message.
+"""Collects the news that this peer floods to its neighbours, and sends it in batches.
 
 Rules kept here:
-- after a quiet period, news is sent at once. Further news is sent in batches, at most every
-  `interval_s`. So a crash spreads as fast as the network allows, and a thousand crashes do not need
-  a thousand messages per link. After a large batch, the interval is up to MAX_DELAY times longer,
-  because much more news is likely to come;
+- after a quiet period, news is sent at once. Further news waits for the next *flush*, which comes
+  at most every `interval_s`. So a crash spreads as fast as the network allows, and a thousand
+  crashes do not need a thousand messages per link. After a large batch, the interval is up to
+  MAX_DELAY times longer, because much more news is likely to come;
 - an item is not sent back to the neighbour that it came from, its *source*;
-- newer news about a member replaces older news that is still waiting. A record that refutes a
+- newer news about a member replaces older news that is still waiting. An entry that refutes a
   suspicion replaces that suspicion, and a death or a leave replaces the accusations against the
   member.
 """
@@ -33,23 +25,23 @@ from overlay.wire.revocation import Revocation
 
 T = TypeVar("T")
 
-# The limits of one message: the numbers of fates, accusations and records, and KIND_BYTES for all
-# fates, KIND_BYTES for all accusations and 2 * KIND_BYTES for all records. The sum is
+# The limits of one message: the numbers of fates, accusations and entries, and KIND_BYTES for all
+# fates, KIND_BYTES for all accusations and 2 * KIND_BYTES for all entries. The sum is
 # MAX_CONTROL_BYTES; the size estimates are a few bytes too high, which leaves room for the header.
-# A signed record has about 700 bytes, an accusation 180.
+# A signed entry has about 700 bytes, an accusation 180.
 ITEMS_PER_PAGE = 128
 ENTRIES_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
 # After a large batch, the pause until the next flush is at most this many intervals.
 MAX_DELAY = 4
-# The rate limit for changes of one member's record: ENTRY_BURST changes are forwarded at once, and
-# then one per ENTRY_INTERVAL_S. A newer record replaces a waiting record, so the latest is never
+# The rate limit for changes of one member's entry: ENTRY_BURST changes are forwarded at once, and
+# then one per ENTRY_INTERVAL_S. A newer entry replaces a waiting entry, so the latest is never
 # lost.
 ENTRY_BURST = 10
 ENTRY_INTERVAL_S = 1.0
-# Estimated sizes. A *vote* is an accusation inside a fate. An accusation on its own is larger,
-# because it also has the id of the accused member.
+# Estimated sizes. An accusation is larger than a vote, because it also has the id of the accused
+# member.
 VOTE_BYTES = 136
 ACCUSATION_BYTES = 190
 
@@ -60,17 +52,17 @@ class Outbox:
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
         self._flush_at = -math.inf  # the earliest time for the next flush
-        # The waiting records and fates, by member.
+        # The waiting entries and fates, by member.
         self._entries: dict[str, MemberEntry] = {}
         self._fates: dict[str, Fate] = {}
-        # The rate limit for records, as a leaky bucket. Each forwarded record moves its member's
-        # time here ENTRY_INTERVAL_S further into the future. A record is delayed while that time
+        # The rate limit for entries, as a leaky bucket. Each forwarded entry moves its member's
+        # time here ENTRY_INTERVAL_S further into the future. An entry is delayed while that time
         # is more than ENTRY_BURST intervals ahead.
         self._rate_limit_until: dict[str, float] = {}
-        # By member: the neighbour that sent the waiting record or fate. It is '' if both a record
+        # By member: the neighbour that sent the waiting entry or fate. It is '' if both an entry
         # and a fate wait, so that every neighbour gets them.
         self._sources: dict[str, str] = {}
-        # Both lists also name the neighbour that sent each entry.
+        # Both lists also name the neighbour that sent each item.
         self._accusations: list[tuple[list[Accusation], str]] = []
         self._revocations: list[tuple[Revocation, str]] = []
 
@@ -80,27 +72,27 @@ class Outbox:
             return self._flush_at
         if not self._entries:
             return math.inf
-        # Only records wait, and the rate limit may delay all of them.
+        # Only entries wait, and the rate limit may delay all of them.
         return max(self._flush_at, min(map(self._entry_allowed_at, self._entries)))
 
     def add_entry(self, entry: MemberEntry, source: str) -> None:
-        """Queue a member's changed record. `source` is the neighbour that sent it, or ''."""
+        """Queue a member's changed entry. `source` is the neighbour that sent it, or ''."""
         peer = entry.peer_id
         self._entries[peer] = entry
         fate = self._fates.get(peer)
         if fate is not None and fate.incarnation < entry.incarnation:
             del self._fates[peer]
-        # If a fate waits too, `source` sent only the record and still needs the fate.
+        # If a fate waits too, `source` sent only the entry and still needs the fate.
         self._sources[peer] = "" if peer in self._fates else source
 
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
-        """Queue fates: these members have become suspect or dead, or have left."""
+        """Queue fates."""
         sources = self._sources
         entries = self._entries
         for fate in fates:
             peer = fate.peer_id
             self._fates[peer] = fate
-            # If a record waits too, `source` sent only the fate and still needs the record.
+            # If an entry waits too, `source` sent only the fate and still needs the entry.
             sources[peer] = "" if peer in entries else source
 
     def add_accusations(self, accusations: list[Accusation], source: str) -> None:
@@ -115,8 +107,8 @@ class Outbox:
         """Take the news that is due, and return it as pairs of a neighbour and a message. `links`
         has the ids of the linked neighbours.
         """
-        # Step 1: set aside the records that the rate limit delays. A record is not delayed if a
-        # fate of that member waits: a neighbour drops a fate whose record it does not have yet.
+        # Step 1: set aside the entries that the rate limit delays. An entry is not delayed if a
+        # fate of that member waits: a neighbour drops a fate whose entry it does not have yet.
         delayed = {
             peer: entry
             for peer, entry in self._entries.items()
@@ -134,8 +126,8 @@ class Outbox:
             messages += [(link, page) for page in revocation_pages(revocations)]
             accusations = [a for batch, source in batches if source != link for a in batch]
             messages += [(link, page) for page in self._pages_for(link, accusations)]
-        # Step 3: plan the next flush, later after a large batch. Only the delayed records remain.
-        # `_sources` has one entry for each member whose record or fate was sent.
+        # Step 3: schedule the next flush, later after a large batch. Only the delayed entries
+        # remain. `_sources` has one item for each member whose entry or fate was sent.
         item_count = len(self._sources) + sum(len(batch) for batch, _ in batches)
         self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + item_count / ITEMS_PER_PAGE)
         self._entries = delayed
@@ -146,19 +138,19 @@ class Outbox:
         return messages
 
     def _count_against_rate_limit(self, peers: Iterable[str], now: float) -> None:
-        """Count one forwarded record for each of these members."""
+        """Count one forwarded entry for each of these members."""
         for peer in peers:
             self._rate_limit_until[peer] = (
                 max(now, self._rate_limit_until.get(peer, now)) + ENTRY_INTERVAL_S
             )
-        # Bound the memory: an entry whose time has passed has no effect.
+        # Bound the memory: a time that has passed has no effect.
         if len(self._rate_limit_until) > 2 * ITEMS_PER_PAGE:
             self._rate_limit_until = {
                 peer: until for peer, until in self._rate_limit_until.items() if until > now
             }
 
     def _entry_allowed_at(self, peer: str) -> float:
-        """The earliest time to forward another change of a member's record."""
+        """The earliest time to forward another change of a member's entry."""
         return self._rate_limit_until.get(peer, 0.0) - ENTRY_BURST * ENTRY_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
@@ -167,7 +159,7 @@ class Outbox:
         return [a for a in accusations if a.subject not in fates or fates[a.subject].is_live]
 
     def _pages_for(self, link: str, accusations: list[Accusation]) -> list[News]:
-        """Return the messages for the neighbour `link`: the waiting records and fates that did not
+        """Return the messages for the neighbour `link`: the waiting entries and fates that did not
         come from it, and `accusations`.
         """
         sources = self._sources
@@ -183,8 +175,8 @@ def pages(
     fates: Sequence[Fate] = (),
     accusations: Sequence[Accusation] = (),
 ) -> list[News]:
-    """Split news into messages that fit a control link. All records come before the fates, which
-    share a message with the last records. So a receiver knows a member before its fate arrives.
+    """Split news into messages that fit a control link. All entries come before the fates, which
+    share a message with the last entries. So a receiver knows a member before its fate arrives.
     """
     entry_pages = _split(entries, entry_bytes, ENTRIES_PER_PAGE, 2 * KIND_BYTES)
     fate_pages = _split(fates, fate_bytes, ITEMS_PER_PAGE)
@@ -195,7 +187,7 @@ def pages(
 
 
 def whole_pages(rows: Sequence[tuple[MemberEntry, Fate]]) -> list[SyncPage]:
-    """Split table entries into messages that fit a control link; a record stays with its fate."""
+    """Split a table's rows into messages that fit a control link; an entry stays with its fate."""
 
     def row_bytes(row: tuple[MemberEntry, Fate]) -> int:
         return entry_bytes(row[0]) + fate_bytes(row[1])
@@ -225,7 +217,7 @@ def _split(
 
 
 def entry_bytes(entry: MemberEntry) -> int:
-    """The estimated size of an encoded record, at most a few bytes too high."""
+    """The estimated size of an encoded entry, at most a few bytes too high."""
     # The constants cover the encoding's overhead: 3 bytes for each string, and 24 for the rest.
     addresses = sum(len(address.encode()) + 3 for address in entry.addresses)
     proof = sum(len(certificate) + 3 for certificate in entry.chain) + len(entry.signature) + 3

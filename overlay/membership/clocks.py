@@ -1,5 +1,4 @@
-"""Compares this machine's clock with its neighbours' clocks, because certificates and tickets are
-valid for a limited time.
+"""Compares this machine's clock with its neighbours', because certificates and tickets expire.
 
 Rules kept here:
 - each neighbour sends its time when a link opens, and then every CLOCK_INTERVAL_S. Each such
@@ -10,7 +9,7 @@ Rules kept here:
 - a reading is ignored after this machine was suspended or its clock was set. The next reading
   arrives within CLOCK_INTERVAL_S.
 
-Pure: times are arguments, `wall_s` in Unix seconds.
+`wall_s` is in Unix seconds.
 """
 
 from __future__ import annotations

@@ -1,12 +1,8 @@
-"""Computes the hashes (*digests*) by which two peers compare their member tables: 64 bits for each
-part of a table, and 64 bits for the whole table. Heartbeats carry the whole digest. If it differs,
-the peers compare the parts (`overlay.membership.anti_entropy`).
+"""The digests by which two peers compare their member tables: 64 bits per bucket and per table.
 
-Rules kept here:
-- a digest is the exclusive or of the hashes of all entries, so it depends on the set of entries and
-  not on their order;
-- a peer's id determines its part of the table, so a repair sends only the parts that differ
-  (anti-entropy: Demers et al., PODC 1987, section 1.3).
+Heartbeats carry the whole table's digest. If it differs, the peers compare the buckets
+(`anti_entropy`). A digest is the exclusive or of the hashes of all entries, so it depends on the
+set of entries and not on their order.
 
 Digests detect differences between honest peers. They are not collision-resistant: an attacker can
 find entries whose hashes cancel out.
@@ -37,7 +33,7 @@ class Digests:
 
     @property
     def parts(self) -> tuple[int, ...]:
-        """The digest of each of the BUCKETS parts."""
+        """The digest of each bucket."""
         return tuple(self._parts)
 
     def toggle(self, peer: str, incarnation: int) -> None:
@@ -55,7 +51,7 @@ class Digests:
 
 
 def part_of(peer: str) -> int:
-    """The part of the table that contains this peer: six bits from the first two letters of its
+    """The bucket that contains this peer: six bits from the first two letters of its
     id."""
     return 2 * _BASE32_VALUES[peer[0]] + _BASE32_VALUES[peer[1]] % 2
 

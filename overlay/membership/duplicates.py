@@ -1,22 +1,14 @@
 """Detects a second daemon with this peer's key, which happens if a data directory was copied.
 
-A member's *record* is its signed entry in the member table. It has an *incarnation* number, and the
-record with the highest number wins.
+This peer may receive a member entry of itself that it did not write. That can be harmless: after a
+restart, other peers may remember a higher incarnation than this peer's disk does. This peer refutes
+such an entry by announcing an incarnation that is LEAP higher. Normal increments never get that
+far. So if a second foreign entry arrives at or above the new incarnation, it comes from a daemon
+that runs now, has the same key, and has received the refutation. No other peer can forge such an
+entry, because entries are signed.
 
-This peer may receive a record of itself that it did not write. That can be harmless: after a
-restart, other peers may remember a higher incarnation than this peer's disk does. This peer
-*refutes* such a record by announcing an incarnation that is LEAP higher. Normal increments never
-get that far. So if another foreign record arrives at or above the new incarnation, it comes from a
-daemon that runs now, has the same key, and has received the refutation. No other peer can forge
-such a record, because records are signed.
-
-Rules kept here:
-- the first foreign record proves nothing. A second one, at or above the refutation, proves a
-  duplicate;
-- from then on, this peer refutes at most once in ANSWER_S. Otherwise the two daemons would refute
-  each other endlessly, and every refutation floods the network.
-
-Pure: time is an argument.
+From then on, this peer refutes at most once in ANSWER_S. Otherwise the two daemons would refute
+each other endlessly, and every refutation floods the network.
 """
 
 from __future__ import annotations
@@ -27,8 +19,8 @@ from overlay.wire.entries import MemberEntry
 
 LEAP = 1_000_000
 ANSWER_S = 60.0
-# A duplicate is reported for this long after its last record. Both daemons delay their refutations,
-# so two minutes may pass between two records of the other daemon.
+# A duplicate is reported for this long after its last entry. Both daemons delay their refutations,
+# so two minutes may pass between two entries of the other daemon.
 KEPT_S = 3 * ANSWER_S
 
 
@@ -36,18 +28,17 @@ class Duplicate:
     """What one peer knows of a daemon with the same key."""
 
     def __init__(self) -> None:
-        self._entry: MemberEntry | None = (
-            None  # the other daemon's; None until a duplicate is proved
-        )
-        self._heard_at = -math.inf  # when that record arrived
-        self._answered_at = -math.inf  # when this peer last refuted a record
+        # The other daemon's entry; None until a duplicate is proved.
+        self._entry: MemberEntry | None = None
+        self._heard_at = -math.inf  # when that entry arrived
+        self._answered_at = -math.inf  # when this peer last refuted an entry
 
     def hear(self, entry: MemberEntry, now: float) -> bool:
-        """Handle a record of this peer that this peer did not write, and whose incarnation is at
+        """Handle an entry of this peer that this peer did not write, and whose incarnation is at
         least the current one. Returns whether to refute it now.
         """
         is_known = self._entry is not None
-        # Only a record after a refutation proves a duplicate. The first two records are refuted at
+        # Only an entry after a refutation proves a duplicate. The first two entries are refuted at
         # once, and later ones at most once in ANSWER_S.
         if self._answered_at > -math.inf:
             self._entry = entry
@@ -58,5 +49,5 @@ class Duplicate:
         return True
 
     def at(self, now: float) -> MemberEntry | None:
-        """The other daemon's record; None if none arrived within KEPT_S."""
+        """The other daemon's entry; None if none arrived within KEPT_S."""
         return self._entry if now - self._heard_at < KEPT_S else None

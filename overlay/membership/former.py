@@ -1,17 +1,13 @@
-"""Stores *former members*: members that have been dead or gone for so long that the member table
-has dropped them.
+"""Stores the former members, which have been absent for so long that the table has dropped them.
 
-Jobs and users no longer see former members. Their *records* (signed name and addresses) are still
-kept, for two reasons. This peer can dial them after an outage of any length. And it does not
-mistake an old record for a new member.
+Jobs and users no longer see them. Their entries are still kept, for two reasons. This peer can dial
+them after an outage of any length. And it does not mistake an old entry for a new member.
 
 Rules kept here:
 - a former member is kept as long as it could have a valid certificate. It may have renewed its last
   known certificate in a part of the network that this peer cannot reach. So it is kept for one more
   lifetime after that certificate expires;
 - at most MAX_FORMER members are kept. Beyond that, the member with the longest absence is dropped.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -41,7 +37,7 @@ class Absent(NamedTuple):
 class Former:
     """A former member.
 
-    - `member`: its record, and its state, which is dead or left;
+    - `member`: its entry, and its state, which is dead or left;
     - `since`: the monotonic time at which its absence began;
     - `expires_at`: when its last known certificate expires, in Unix seconds;
     - `ends_at`: when a renewed certificate would expire at the latest, in Unix seconds.

@@ -1,15 +1,10 @@
-"""Computes the *mixing graph* of one training job: which peers average their models with which
-others in each round.
+"""Computes the mixing graphs of one job from the member table.
 
-The graph's nodes are the job's *learners*, the members that train it. Every peer computes the same
-graph from its member table, without any negotiation. The job's `Choice` names the kind of graph
-(its *topology*), and the *rings* are pseudo-random cyclic orders of all members, from which the
-graphs are built (`overlay.topology`).
+Every peer computes the same graphs, without any negotiation. Their nodes are the members that train
+the job, which `learners` lists.
 
 A job can need two graphs. `topology` is for the ordinary rounds, each of which only brings the
-models closer together. `exact` is for the *merge* after the last round, which leaves all learners
-with the same average, like an all-reduce. A *link* is a lasting connection between two members, and
-a peer needs one to each of its partners.
+models closer together. `exact` is for the merge, which leaves all peers with the same average.
 """
 
 from __future__ import annotations
@@ -25,8 +20,8 @@ class JobGraph:
     def __init__(
         self, table: Membership, rings: Rings, choice: Choice, takes_part: IsMember, *, seed: str
     ) -> None:
-        """`rings` contain all known peers, and the function `takes_part` selects the learners of
-        this job. `seed` is the network's id.
+        """`rings` contain all known peers, and the function `takes_part` selects the members that
+        train this job. `seed` is the network's id.
         """
         self._table = table
         self._rings = rings
@@ -37,7 +32,7 @@ class JobGraph:
         # A second graph that computes the exact average, with one partner per round. None while
         # this peer does not need it.
         self.exact: Topology | None = None
-        self.but: frozenset[str] | None = None  # the learners that `exact` leaves out
+        self.but: frozenset[str] | None = None  # the members that `exact` leaves out
 
     @property
     def me(self) -> str:
@@ -48,16 +43,16 @@ class JobGraph:
     def wanted(self) -> frozenset[str]:
         """The members to which this peer needs a link for this job."""
         links = self.topology.links(self.me)
-        # Some jobs need a link between every two learners, and not only between partners.
+        # Some jobs need a link between every two of their members, and not only between partners.
         if self.choice.links_all and self._takes_part(self.me):
             links = frozenset(self.learners()) - {self.me}
         return links if self.exact is None else links | self.exact.links(self.me)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:
-        """Build `exact` from all learners except those in `but`, and add its links to `wanted`.
-        None removes that graph."""
+        """Build `exact` from all members of the job except those in `but`, and add its links to
+        `wanted`. None removes that graph."""
         self.but = but
-        if but is None:  # an empty set is different: it builds the graph from all learners
+        if but is None:  # an empty set is different: it builds the graph from all members
             self.exact = None
             return
         members: IsMember = lambda peer: peer not in but and self._takes_part(peer)  # noqa: E731
@@ -70,8 +65,8 @@ class JobGraph:
             self.exact.invalidate()
 
     def mixing(self, peer: str, number: int) -> Row:
-        """Return a learner's row of the mixing matrix in round `number`: its partners, with their
-        weights. It is empty for a peer that is not a learner.
+        """Return a member's row of the mixing matrix in round `number`: its partners, with their
+        weights. It is empty for a peer that does not train the job.
         """
         return self.topology.row(peer, number)
 

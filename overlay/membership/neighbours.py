@@ -1,17 +1,4 @@
-"""Computes from the member table which links this peer needs, which members it observes, and with
-which members it averages models.
-
-Terms:
-- the *rings* are pseudo-random cyclic orders of all members (`overlay.topology.rings`);
-- a member's *observers* watch it for failure;
-- a *learner* is here a member that can train (`entry.learner`). A job's *mixing graph* says which
-  learners average their models with each other, and its `Choice` names the graph's topology;
-- a *relay* forwards connections for members that cannot be dialled, its *clients*. Any member can
-  be a relay. A client lists its relays in `entry.relays`;
-- a *relay-only* member has a certificate that lets it do nothing else. `table.relays` is the set of
-  these members;
-- a *participant* is a live member that is not relay-only;
-- a network has a first job, and may have further, *added* jobs.
+"""Computes from the member table this peer's links, its observers, and its partners in each job.
 
 Rules kept here:
 - every live member has links to its neighbours on the three membership rings. Ring neighbours
@@ -21,9 +8,10 @@ Rules kept here:
   and jobs share their links;
 - a job can be limited to some members. These members are linked among themselves, whatever the
   job's topology is;
-- a member that cannot be dialled has links to its relays;
-- a relay-only member is on the rings, but in no job, and does not forward messages about training.
-  So its ring neighbours also link past it: in the ring A, R, B with a relay-only R, A links to B;
+- a member that cannot be dialled has links to its relays (`entry.relays`);
+- a relay-only member (`table.relays`) is on the rings, but in no job, and does not forward messages
+  about training. So its ring neighbours also link past it: in the ring A, R, B with a relay-only R,
+  A links to B;
 - links and observers are symmetric, and equal tables give equal neighbours.
 """
 
@@ -45,7 +33,7 @@ MEMBERSHIP_RINGS = 3
 
 
 class Neighbourhood:
-    """The membership rings and the mixing graphs of one member table; `follow` updates them. Every
+    """The hash rings and the mixing graphs of one member table; `follow` updates them. Every
     member that has a learner takes part in the network's first job, `main`."""
 
     def __init__(self, network_id: str, table: Membership, *, rings: Rings | None = None) -> None:
@@ -55,7 +43,7 @@ class Neighbourhood:
         self._table = table
         self._network_id = network_id
         self._choice = Choice()
-        # The topology and the learners of each added job.
+        # The topology and the members of each added job.
         self._added_jobs: dict[str, tuple[Choice, frozenset[str]]] = {}
         # By job: the only members that may take part.
         self._allowed_members: dict[str, frozenset[str]] = {}
@@ -114,14 +102,14 @@ class Neighbourhood:
         return self._graphs.get(job) or self._job_graph(Choice(), lambda peer: False)
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Also want the links of a second graph, along which a job's learners reach their exact
+        """Also want the links of a second graph, along which a job's members reach their exact
         average. `but` has the peers to leave out. None removes that graph.
         """
         self.graph(job).average_exactly(but)
         self._wanted = None
 
     def follow(self, changes: Sequence[Change]) -> None:
-        """Update the graphs after members have joined, died, left, or changed their records."""
+        """Update the graphs after members have joined, died, left, or changed their entries."""
         for change in changes:
             if self._table.my_id in change.entry.relays:
                 self.clients.add(change.entry.peer_id)
@@ -194,7 +182,8 @@ class Neighbourhood:
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_live, places)
 
     def mixing(self, peer: str, number: int) -> Row:
-        """A learner's partners in round `number`, with weights; empty for other peers."""
+        """A member's partners in the first job's round `number`, with weights; empty if it does not
+        train."""
         return self.main.mixing(peer, number)
 
     @property
@@ -241,7 +230,6 @@ class Neighbourhood:
     def _make_graphs(self) -> None:
         """Compute the graphs of all jobs anew."""
 
-        # `IsMember` is a function that tells whether a peer belongs to a graph.
         def participants_among(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_participant(peer)
 
@@ -270,7 +258,7 @@ class Neighbourhood:
     def _is_unaffected_by(self, changes: Sequence[Change]) -> bool:
         """Whether these changes cannot affect this peer's links: every change removes a member to
         which this peer needs no link. This never holds for very small networks, which are full
-        meshes. Nor does it hold for a topology that is not *local*: there, a member's partners
+        meshes. Nor does it hold for a topology that is not `is_local`: there, a member's partners
         depend on its index among all members."""
         wanted = self._wanted
         return (

@@ -1,10 +1,7 @@
-"""A view of the member table that hides the relays. The program above the overlay, which does the
-training, uses this view.
+"""A view of the member table without the relay-only members, for the program above the overlay.
 
-A *relay* is a member whose certificate says that it only forwards connections
-(`overlay.identity.certificates`). It takes part in membership and failure detection like every
-member. Because the training code never sees a relay, it neither sends anything to a relay nor waits
-for one.
+A relay-only member takes part in membership and failure detection like every member. Because the
+training code never sees one, it neither sends it anything nor waits for it.
 """
 
 from __future__ import annotations
@@ -15,16 +12,14 @@ from overlay.wire.entries import Member, MemberEntry, State
 
 
 class Participants:
-    """Answers the queries of the member table as if the relays were unknown. A *record* is a
-    member's signed name and addresses. A member is *live* if its state is alive or suspect.
-    """
+    """Answers the queries of the member table as if the relay-only members were unknown."""
 
     def __init__(self, table: Membership) -> None:
         self._table = table
 
     @property
     def me(self) -> MemberEntry:
-        """This peer's own record."""
+        """This peer's own entry."""
         return self._table.me
 
     @property
@@ -55,7 +50,7 @@ class Participants:
         return self._table.is_participant(peer)
 
     def entries(self) -> list[MemberEntry]:
-        """The records of all members, live or not, in the order of their ids."""
+        """The entries of all members, live or not, in the order of their ids."""
         return self._without_relays(self._table.entries())
 
     def live(self) -> list[MemberEntry]:

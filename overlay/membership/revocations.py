@@ -1,9 +1,7 @@
 """Stores the revocations that this peer knows, and decides which peers they exclude.
 
-A *revocation* is a signed statement that a member's id is no longer valid. Either the member is
-expelled, or it has changed its key. In the second case, the revocation names the member's
-*successor*, its new id. An *issuer* is a member that issues certificates, and the *authority* is
-the network's root key.
+A revoked member is either expelled, or has changed its key. In the second case, the revocation
+names the member's new id, its *successor*.
 
 Rules kept here:
 - a member that changes its key names one successor. If it names two, both are excluded as *rivals*.

@@ -1,19 +1,10 @@
-"""Signs this peer's statements, and verifies the statements of other members.
-
-The statements are:
-- a *record*, a member's entry with its name and addresses;
-- an *accusation* (also called a *vote*), by which a member reports that another member, the
-  *subject*, does not answer;
-- a *goodbye*, by which a member says that it leaves;
-- a *revocation*, which excludes a member;
-- statements of higher layers, such as a job.
+"""Signs and verifies member entries, accusations, goodbyes, revocations, and data such as jobs.
 
 Each is signed by its author for one network (`overlay.identity.keys`), so a peer that forwards it
-cannot change it. Every peer verifies a statement before forwarding it. So the neighbour that sends
+cannot change it. Every peer verifies a signature before forwarding it. So the neighbour that sends
 a forgery is always the one to blame.
 
-`NoSigner` is for networks without encryption, and for simulations. Its signatures are empty, and it
-accepts unsigned statements.
+`NoSigner` is for networks without encryption, and for simulations.
 """
 
 from __future__ import annotations
@@ -46,18 +37,18 @@ GOODBYE = "goodbye"
 
 
 class Forged(Exception):
-    """A statement with a wrong signature, or whose author is not a member of this network."""
+    """A signature is wrong, or its author is not a member of this network."""
 
 
 class Signer(Protocol):
-    """Signs this peer's statements and verifies those of other members."""
+    """Makes this peer's signatures, and verifies those of other members."""
 
     @property
     def authority(self) -> bytes:
         """The certificate of the network's authority, DER; empty without certificates."""
 
     def entry(self, entry: MemberEntry) -> MemberEntry:
-        """This peer's own record, signed."""
+        """This peer's own entry, signed."""
 
     def accusation(self, subject: str, incarnation: int, refused: bool) -> bytes:
         """The signature of this peer's accusation against `subject`. `refused` is true if the
@@ -65,21 +56,21 @@ class Signer(Protocol):
         """
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
-        """This peer's signed statement that it leaves."""
+        """This peer's signed message that it leaves."""
 
     def knows(self, entry: MemberEntry) -> bool:
-        """Check whether a record is correctly signed, with a certificate that is valid now. Returns
+        """Check whether an entry is correctly signed, with a certificate that is valid now. Returns
         False for a certificate outside its time of validity, and raises Forged for anything worse.
         """
 
     def has_expired(self, entry: MemberEntry) -> bool:
-        """Whether the certificate in a record that was accepted earlier has expired."""
+        """Whether the certificate in an entry that was accepted earlier has expired."""
 
     def vouches(self, subject: str, vote: Vote, observer: MemberEntry) -> bool:
         """Whether `observer` signed this accusation (`vote`) against `subject`."""
 
     def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
-        """Check whether a member's state (`fate`) says that it has left, and has the member's own
+        """Check whether `fate` says that the member has left, and has the member's own
         signature.
         """
 
@@ -90,18 +81,18 @@ class Signer(Protocol):
         """Whether a revocation has expired."""
 
     def word(self, purpose: str, words: Sequence[object]) -> tuple[Chain, bytes]:
-        """Sign the fields (`words`) of a statement from a higher layer, such as a job. Returns this
+        """Sign the fields (`words`) of a message from a higher layer, such as a job. Returns this
         peer's certificate chain and the signature."""
 
     def author(
         self, purpose: str, words: Sequence[object], chain: Chain, signature: bytes, at: float
     ) -> Certified | None:
-        """Verify a statement signed by `word`. Returns its author as certified at Unix time `at`,
+        """Verify a message signed by `word`. Returns its author as certified at Unix time `at`,
         or None in a network without certificates. Raises Forged."""
 
 
 class NoSigner:
-    """Signs nothing and checks no signature."""
+    """Makes empty signatures, and accepts unsigned messages."""
 
     authority = b""
 
@@ -196,7 +187,7 @@ class MemberSigner:
         *,
         successor: Ed25519PrivateKey | None = None,
     ) -> Revocation:
-        """Create and sign a revocation of `peer_id`. `subject` is that member's record, and
+        """Create and sign a revocation of `peer_id`. `subject` is that member's entry, and
         `successor` is its new key if it only changes its key (see `Revocation`).
         """
         now = int(self._clock())

@@ -1,32 +1,18 @@
-"""The member table, in which each peer keeps what it knows about all members of its network.
-
-Terms:
-- a member's *record* is its signed statement about itself: id, name, addresses and certificate;
-- the *incarnation* is a counter in the record. A member raises it with every change, and to
-  *refute* a false claim that it has failed. The record with the highest incarnation wins;
-- a member's *fate* is its state unless it is alive: suspect, dead, left or revoked. A fate has
-  *votes*, the signatures that prove it;
-- a *live* member is alive or suspect. An *absent* member is dead or has left;
-- a *relay* is here a member that only forwards connections (`relays`). Ordinary members can forward
-  connections too, for their *clients*;
-- the *digest* is a hash by which two peers compare their tables. The table is divided into *parts*
-  by peer id. Each part has its own digest, so that peers exchange only the parts that differ;
-- a *fork* is a copy of a table for another simulated peer.
+"""The member table, in which each peer keeps the entries and fates of all members of its network.
 
 Rules kept here:
-- `merge` accepts any record, and `judge` any fate. Both return the change, or None if nothing is
+- `merge` accepts any entry, and `judge` any fate. Both return the change, or None if nothing is
   new;
+- a member raises its incarnation with every change of its entry, and the highest incarnation wins;
 - this peer refutes any fate of itself with a higher incarnation, unless it has really left;
 - the digest covers only live members and revocations, because peers may forget a dead member at
   different times;
-- a revoked member stays excluded: no record and no fate brings it back;
-- an absent member stays in the table for `FORGET_S`, and is then moved to the *former* members
-  (`overlay.membership.former`). A relay stays as long as its certificate is valid, because it
-  cannot dial the members that need it;
-- an old record does not make a former member alive. The member returns to the table as dead or
-  left;
-- a record with a valid certificate replaces an absent member's record with an expired certificate,
-  whatever their incarnations. The member cannot refute an expired record, and may have a lower
+- a revoked member stays excluded: no entry and no fate brings it back;
+- an absent member stays in the table for `FORGET_S`, and is then moved to `former`. A relay-only
+  member stays as long as its certificate is valid, because it cannot dial the members that need it;
+- an old entry does not make a former member alive. The member returns to the table as dead or left;
+- an entry with a valid certificate replaces an absent member's entry with an expired certificate,
+  whatever their incarnations. The member cannot refute an expired entry, and may have a lower
   incarnation after a restore from a backup.
 """
 
@@ -50,14 +36,14 @@ from overlay.wire.revocation import Revocation
 # For this time, jobs and users still see an absent member, and new members learn of it.
 FORGET_S = 24 * 3600.0
 # An honest incarnation never reaches this limit. Higher incarnations are rejected, so that a member
-# can always refute a false claim: a fate must be below this limit, and the refuting record may
+# can always refute a false claim: a fate must be below this limit, and the refuting entry may
 # equal it.
 MAX_HEARD_INCARNATION = 2**52
 
 
 class Change(NamedTuple):
-    """A change of the table: `entry` and `state` are the new entry, `before` is the previous state
-    (None if the member was unknown)."""
+    """A change of the table: `entry` and `state` are the member's new ones, and `before` is the
+    previous state (None if the member was unknown)."""
 
     entry: MemberEntry
     state: State
@@ -83,7 +69,7 @@ _LIVE = (State.ALIVE, State.SUSPECT)
 
 
 class Membership:
-    """The records of all members by peer id, including this peer's own, and the fates of the
+    """The entries of all members by peer id, including this peer's own, and the fates of the
     members that are not alive.
     """
 
@@ -92,8 +78,8 @@ class Membership:
         me = self._signer.entry(me)
         self._entries: dict[str, MemberEntry] = {me.peer_id: me}
         self._fates: dict[str, Fate] = {}
-        # For each member that is dead, has left or is revoked: since when. The oldest entry is
-        # first. A member is live exactly if it has a record and is not in this dict.
+        # For each member that is dead, has left or is revoked: since when, the oldest first. A
+        # member is live exactly if it has an entry and is not in this dict.
         self._not_live_since: dict[str, float] = {}
         # A cache of the fates to which this peer has added its own vote; see `testimony`.
         self._testimonies: dict[str, Fate] = {}
@@ -115,7 +101,7 @@ class Membership:
 
     def fork(self, my_id: str) -> Membership:
         """A copy of this table for the member `my_id`; simulations start with such copies. Both
-        tables share the records until one changes them."""
+        tables share the entries until one changes them."""
         twin = Membership(self._entries[my_id])
         twin._entries = self._entries
         twin._fates = dict(self._fates)
@@ -130,7 +116,7 @@ class Membership:
 
     @property
     def me(self) -> MemberEntry:
-        """This peer's own record."""
+        """This peer's own entry."""
         return self._entries[self.my_id]
 
     def has_expired(self, entry: MemberEntry) -> bool:
@@ -155,7 +141,7 @@ class Membership:
 
     @property
     def digests(self) -> tuple[int, ...]:
-        """The digest of each of the BUCKETS parts of the table."""
+        """The digest of each bucket of the table."""
         return self._digests.parts
 
     @property
@@ -169,7 +155,7 @@ class Membership:
         return len(self._entries) - len(self._not_live_since)
 
     def get(self, peer: str) -> MemberEntry | None:
-        """A peer's record; None if the peer is unknown."""
+        """A peer's entry; None if the peer is unknown."""
         return self._entries.get(peer)
 
     def fate(self, peer: str) -> Fate | None:
@@ -188,15 +174,15 @@ class Membership:
         return peer in self._entries and peer not in self._not_live_since
 
     def is_participant(self, peer: str) -> bool:
-        """Whether a peer is a live member and no relay."""
+        """Whether a peer is a live member and not relay-only."""
         return self.is_live(peer) and peer not in self.relays
 
     def live_entry(self, peer: str) -> MemberEntry | None:
-        """The record of a live member, None for any other peer."""
+        """The entry of a live member, None for any other peer."""
         return None if peer in self._not_live_since else self._entries.get(peer)
 
     def entries(self) -> list[MemberEntry]:
-        """Every record, in the order of the peer ids."""
+        """Every entry, in the order of the peer ids."""
         return [self._entries[peer] for peer in sorted(self._entries)]
 
     def members(self) -> list[Member]:
@@ -258,18 +244,18 @@ class Membership:
         return next((p for p in self.live_ids() if address in self._entries[p].addresses), None)
 
     def clients(self) -> set[str]:
-        """The members whose records say that they are reached through this peer."""
+        """The members whose entries say that they are reached through this peer."""
         through_me = RELAYED + self.my_id
         return {peer for peer, entry in self._entries.items() if through_me in entry.addresses}
 
     def differing(self, their_digests: Sequence[int]) -> list[int]:
-        """Return the indices of the parts of the table for which another peer's digests differ from
+        """Return the indices of the buckets for which another peer's digests differ from
         this peer's.
         """
         return [part for part, digest in enumerate(self.digests) if digest != their_digests[part]]
 
     def parts(self, numbers: Iterable[int]) -> list[Member]:
-        """The members in some parts of the table, in the order of the peer ids."""
+        """The members in some buckets, in the order of the peer ids."""
         wanted = set(numbers)
         peers = sorted(peer for peer in self._entries if part_of(peer) in wanted)
         return [Member(self._entries[peer], self._state_of(peer)) for peer in peers]
@@ -277,7 +263,7 @@ class Membership:
     # Updates.
 
     def would_learn(self, entry: MemberEntry) -> bool:
-        """Whether `merge` may change the table with this record. For a record of this peer itself,
+        """Whether `merge` may change the table with this entry. For an entry of this peer itself,
         any difference from the current one counts."""
         held = self._entries.get(entry.peer_id)
         if entry.peer_id in self._revocations:
@@ -287,7 +273,7 @@ class Membership:
         return held is None or entry.incarnation > held.incarnation or self._revives(held, entry)
 
     def merge(self, entry: MemberEntry, now: float) -> Change | None:
-        """Merge a record into the table. Returns None if nothing changes."""
+        """Merge an entry into the table. Returns None if nothing changes."""
         peer = entry.peer_id
         held = self._entries.get(peer)
         if held is entry:
@@ -296,18 +282,18 @@ class Membership:
             return None
         if peer == self.my_id:
             return self._on_own_entry(entry, now)
-        # Another member's record must be newer than the stored record (`held`). The exception is a
-        # record that replaces an absent member's expired certificate.
+        # Another member's entry must be newer than the stored one. The exception is an entry that
+        # replaces an absent member's expired certificate.
         is_revived = held is not None and self._revives(held, entry)
         if held is not None and entry.incarnation <= held.incarnation and not is_revived:
             return None
         if entry.incarnation > MAX_HEARD_INCARNATION:
             return None
-        # An old record of a former member brings it back only as dead or left, which is no news.
+        # An old entry of a former member brings it back only as dead or left, which is no news.
         if held is None and self._reinstate(entry, now):
             return None
-        # Store the record. The digest covers live members only: take the old record out here, and
-        # put the new record in below.
+        # The digest covers live members only: take the old entry out here, and put the new entry in
+        # below.
         before = None if held is None else self._state_of(peer)
         if held is not None and peer not in self._not_live_since:
             self._toggle_in_digest(held)
@@ -317,7 +303,7 @@ class Membership:
         else:
             self.relays.discard(peer)
         fate = self._fates.get(peer)
-        # A record that is newer than the member's fate refutes that fate: the member is alive.
+        # An entry that is newer than the member's fate refutes that fate: the member is alive.
         if fate is not None and (fate.incarnation < entry.incarnation or is_revived):
             del self._fates[peer]
             self._not_live_since.pop(peer, None)
@@ -329,7 +315,7 @@ class Membership:
         """Apply a fate to the table. Returns None if it is not new or the member is unknown."""
         peer = fate.peer_id
         entry = self._entries.get(peer)
-        # A fate with a lower incarnation than the member's record has been refuted already.
+        # A fate with a lower incarnation than the member's entry has been refuted already.
         if entry is None or not entry.incarnation <= fate.incarnation < MAX_HEARD_INCARNATION:
             return None
         if fate.state is State.REVOKED or peer in self._revocations:
@@ -441,7 +427,7 @@ class Membership:
         self._not_live_since[entry.peer_id] = now  # inserted last: `forget` relies on this order
 
     def update_me(self, **changes: Any) -> Change:
-        """Change this peer's own record, and raise its incarnation by one."""
+        """Change this peer's own entry, and raise its incarnation by one."""
         return self._renew(self.me.incarnation + 1, **changes)
 
     def leave(self, now: float) -> Fate:
@@ -458,7 +444,7 @@ class Membership:
         they are revoked, they become former members.
         """
         old = []
-        for peer, since in self._not_live_since.items():  # the oldest entry first
+        for peer, since in self._not_live_since.items():  # the oldest first
             if now - since <= FORGET_S:
                 break
             if peer != self.my_id and not self._is_valid_relay(peer):
@@ -475,7 +461,7 @@ class Membership:
         return old
 
     def _is_valid_relay(self, peer: str) -> bool:
-        """Whether a member is a relay that is not revoked and whose certificate has not expired."""
+        """Whether a member is relay-only, is not revoked, and has a certificate that is valid."""
         if peer not in self.relays or peer in self._revocations:
             return False
         return not self.has_expired(self._entries[peer])
@@ -485,8 +471,8 @@ class Membership:
         return State.ALIVE if fate is None else fate.state
 
     def _reinstate(self, entry: MemberEntry, now: float) -> bool:
-        """Handle a record that may belong to a former member. If it is no newer than the stored
-        record, put the member back into the table as dead or left, and return True.
+        """Handle an entry that may belong to a former member. If it is no newer than the stored
+        entry, put the member back into the table as dead or left, and return True.
         """
         former = self.former.pop(entry.peer_id)
         if former is None:
@@ -513,33 +499,33 @@ class Membership:
             return False
         try:
             return not self.has_expired(entry)
-        except BadCertificate:  # a record that is not verified yet
+        except BadCertificate:  # an entry that is not verified yet
             return False
 
     def _on_own_entry(self, entry: MemberEntry, now: float) -> Change | None:
-        """Handle a record of this peer itself that another peer has sent. It is never stored.
+        """Handle an entry of this peer itself that another peer has sent. It is never stored.
 
-        A different record comes from before a restart, or from a second process with the same key.
+        A different entry comes from before a restart, or from a second process with the same key.
         Unless its incarnation is lower, this peer refutes it.
         """
         current = self.me
         if entry == current or entry.incarnation < current.incarnation or self.has_left:
             return None
         # Two processes with one key would refute each other endlessly, so `duplicate` limits the
-        # rate. Normal changes never add as much as LEAP, so a record that outbids this refutation
+        # rate. Normal changes never add as much as LEAP, so an entry that outbids this refutation
         # proves that a second process runs.
         is_due = self.duplicate.hear(entry, now)
         return self._refute(entry.incarnation, by=LEAP) if is_due else None
 
     def _refute(self, incarnation: int, *, by: int = 1) -> Change | None:
-        """Refute: take an incarnation above that of a suspicion, or of a record from before a
+        """Refute: take an incarnation above that of a suspicion, or of an entry from before a
         restart."""
         if incarnation >= MAX_HEARD_INCARNATION:
             return None
         return self._renew(min(incarnation + by, MAX_HEARD_INCARNATION))
 
     def _renew(self, incarnation: int, **changes: Any) -> Change:
-        """Sign and store a new record of this peer, with this incarnation and changed fields."""
+        """Sign and store a new entry of this peer, with this incarnation and changed fields."""
         self._toggle_in_digest(self.me)
         changed = msgspec.structs.replace(self.me, incarnation=incarnation, **changes)
         me = self._signer.entry(changed)
@@ -548,7 +534,7 @@ class Membership:
         return Change(me, State.ALIVE, State.ALIVE)
 
     def _writable_entries(self) -> dict[str, MemberEntry]:
-        """Return the records for a change, and count that change in `version`. The records are
+        """Return the entries for a change, and count that change in `version`. The entries are
         copied first if a fork shares them.
         """
         self.version += 1
@@ -558,8 +544,8 @@ class Membership:
         return self._entries
 
     def _toggle_in_digest(self, entry: MemberEntry) -> None:
-        """Add a record to the digests, or remove it if they contain it. The digests combine hashes
+        """Add an entry to the digests, or remove it if they contain it. The digests combine hashes
         by XOR, so the same call does both. Call it whenever a member becomes live or stops being
-        live, and for both the old and the new record of a live member.
+        live, and for both the old and the new entry of a live member.
         """
         self._digests.toggle(entry.peer_id, entry.incarnation)

@@ -1,30 +1,17 @@
-"""Verifies everything in a neighbour's message about membership, before this peer acts on it or
-forwards it. `overlay.links.manager` calls `believed` for each such message.
-
-Terms:
-- a *record* is a member's signed entry. Its *incarnation* is a counter that the member raises to
-  refute a claim that it has failed;
-- an *accusation* is such a claim, signed by an *observer* of the member;
-- a *fate* says that a member is suspect, is dead or has left. Its *votes* are the accusations that
-  prove it;
-- a *revocation* excludes a member for good.
-
-`table` is this peer's table of members. `signer` checks signatures and certificates. Each of the
-functions `_entries`, `_fates`, `_accusations` and `_revocations` filters one kind of item.
+"""Verifies a neighbour's message about membership, before this peer acts on it or forwards it.
 
 Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
   checked. A check takes a tenth of a millisecond, and every message arrives several times. Two such
   items are kept unchecked: a death or departure that this peer's table has in exactly that form,
-  and an old record, from a neighbour's table, of a member that is dead here. That record only shows
-  that the tables disagree;
+  and an old entry, from a neighbour's table, of a member that is dead here;
 - a forgery ends the link to its sender (`Forged`), because honest peers verify before they forward;
-- an accusation by an unknown observer cannot be checked, and is dropped. A record whose certificate
+- an accusation by an unknown observer cannot be checked, and is dropped. An entry whose certificate
   is not valid now is dropped too, and so is a new accusation by a member whose certificate has
   expired. That member's votes inside a death stay valid, because later members must be able to
   learn of the death;
 - an accusation against a higher incarnation than the member has is dropped, because it would force
-  the member to jump above that number. A record is always sent before the accusations against it,
+  the member to jump above that number. An entry is always sent before the accusations against it,
   so honest accusations are never ahead.
 """
 
@@ -55,13 +42,13 @@ def believed(
     before their signatures are checked.
     """
     match message:
-        # Recent changes, spread by gossip. The records are verified first, because the fates and
-        # accusations of the same message may refer to them.
+        # The entries are verified first, because the fates and accusations of the same message may
+        # refer to them.
         case News():
             entries = _entries(message.records, signer, table)
             known = _Known(table, entries)
             # `is_news` knows only the table, so it cannot judge an accusation against a member
-            # whose record arrives with this message. Such an accusation is kept.
+            # whose entry arrives with this message. Such an accusation is kept.
             news = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
             return msgspec.structs.replace(
                 message,
@@ -73,7 +60,7 @@ def believed(
         case SyncPage():
             entries = _entries(message.records, signer, table)
             fates = _fates(message.fates, signer, _Known(table, entries))
-            # Keep old records of members that are gone here, unchecked. They cannot change the
+            # Keep old entries of members that are absent here, unchecked. They cannot change the
             # table, but show that the neighbour may still count these members as live.
             disputed = tuple(entry for entry in message.records if _is_disputed(entry, table))
             return msgspec.structs.replace(message, entries=entries + disputed, fates=fates)
@@ -84,7 +71,7 @@ def believed(
 
 
 class _Known:
-    """Looks up a member's record, first in the message that is being verified, and then in the
+    """Looks up a member's entry, first in the message that is being verified, and then in the
     table.
     """
 
@@ -96,15 +83,15 @@ class _Known:
         return self._new.get(peer) or self.table.get(peer)
 
     def is_new(self, peer: str) -> bool:
-        """Whether the message brings a newer record of a member."""
+        """Whether the message brings a newer entry of a member."""
         return peer in self._new
 
 
 def _entries(
     entries: tuple[MemberEntry, ...], signer: Signer, table: Membership
 ) -> tuple[MemberEntry, ...]:
-    """Return the records that would change the table and have a valid signature and certificate.
-    Records of unknown members with a revoked issuer are dropped. Raises Forged.
+    """Return the entries that would change the table and have a valid signature and certificate.
+    Entries of unknown members with a revoked issuer are dropped. Raises Forged.
     """
     try:
         return tuple(
@@ -121,15 +108,13 @@ def _entries(
 
 
 def _is_disputed(entry: MemberEntry, table: Membership) -> bool:
-    """Check whether the record is not new, and its member is dead or has left in this peer's
-    table.
-    """
+    """Check whether the entry is not new, and its member is absent in this peer's table."""
     return table.state(entry.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(entry)
 
 
 def _has_revoked_issuer(entry: MemberEntry, table: Membership) -> bool:
-    """Whether the record belongs to an unknown member whose *issuer*, the member that signed its
-    certificate, has been revoked. Known members stay, but a revoked issuer must not add new ones.
+    """Whether the entry belongs to an unknown member whose issuer has been revoked. Known members
+    stay, but a revoked issuer must not add new ones.
     """
     if not entry.chain or not table.revocations or table.get(entry.peer_id) is not None:
         return False

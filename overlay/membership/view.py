@@ -1,18 +1,9 @@
-"""Defines `Knowledge`, which keeps three things consistent: the member table, the graphs of links
-that are computed from it, and the *outbox* of news that this peer still has to forward to its
-neighbours.
-
-A member's *record* is its signed entry in the table, and its *fate* says that it is suspect, is
-dead or has left. *News* is a changed record, a fate or a revocation. A *former* member is one that
-has been gone for so long that the table has dropped it.
+"""Keeps the member table, the graphs of links and the outbox for news consistent with each other.
 
 Rules kept here:
-- all news goes through this module, which updates the table and the graphs, queues the news for the
+- all changes of the table go through this module, which updates the graphs, queues the news for the
   neighbours, and reports it to the user;
-- a claim that this peer itself is suspect, dead or has left is never accepted. This peer *refutes*
-  it, by announcing its record with a higher incarnation number.
-
-Pure: time is an argument.
+- a claim that this peer itself is suspect, dead or has left is never accepted, but refuted.
 """
 
 from __future__ import annotations
@@ -87,7 +78,7 @@ class Knowledge:
         self.graph.follow([change for change in changes if change is not None])
 
     def learn(self, entry: MemberEntry, source: str, now: float) -> None:
-        """Merge a member's record. `source` is the neighbour that sent it ('' if none did)."""
+        """Merge a member's entry. `source` is the neighbour that sent it ('' if none did)."""
         change = self.table.merge(entry, now)
         if change is not None:
             self._spread_entry(change, source, now)
@@ -98,7 +89,7 @@ class Knowledge:
         """
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
-        # The table answers a fate of this peer itself with a new record, so a change about this
+        # The table answers a fate of this peer itself with a new entry, so a change about this
         # peer is a refutation.
         refutations = [change for change in changes if change.entry.peer_id == me]
         others = [c for c in changes if c.entry.peer_id != me] if refutations else changes
@@ -121,7 +112,7 @@ class Knowledge:
         return has_refuted
 
     def describe_me(self, now: float, **changes: Any) -> None:
-        """Change this peer's own record, and broadcast it."""
+        """Change this peer's own entry, and broadcast it."""
         self._spread_entry(self.table.update_me(**changes), "", now)
 
     def revoke(self, revocation: Revocation, source: str, now: float) -> list[str] | None:
@@ -154,7 +145,7 @@ class Knowledge:
         self.reports.append(Report(kind, {**about, **data}))
 
     def _spread_entry(self, change: Change, source: str, now: float) -> None:
-        """Queue a changed record for the neighbours, and update the graphs."""
+        """Queue a changed entry for the neighbours, and update the graphs."""
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
         is_own = change.entry.peer_id == self.table.my_id
         self.outbox.add_entry(change.entry, "" if is_own else source)
@@ -167,7 +158,7 @@ class Knowledge:
         for change in changes:
             entry, state, before = change
             # `unchecked` marks an absence that was only copied from a neighbour's table. This
-            # change supersedes that entry.
+            # change supersedes it.
             self.table.unchecked.discard(entry.peer_id)
             if state is before or entry.peer_id == self.table.my_id:
                 continue
