@@ -1,39 +1,15 @@
-"""The failure detector: SWIM with Lifeguard, on signed accusations.
+"""Decides from signed accusations whether a member is alive, suspect or dead.
 
-Terms:
-- a member's *record* is its signed entry in the *member table*, which every peer keeps;
-- a member's *incarnation* is a counter in its record, which it raises to refute accusations;
-- a member's *fate* is its state (suspect, dead or left), with the accusations that prove that
-  state. Inside a fate, an accusation is called a *vote*;
-- a *live* member is alive or suspect. To *judge* a member is to compute its state;
-- the *rings* are several cyclic orders of all members (`overlay.topology.rings`);
-- a member's *observers* are its neighbours on the rings. An *accusation* is an observer's signed
-  report that the member, its *subject*, is silent or refuses connections. The observer is
-  the accusation's *author*;
-- this peer *misses* a member if it cannot reach that member: it has accused the member itself, and
-  still has no link to it. It is *alone* if it misses all other live members.
-
-Theory of operation. The observers of a member are its neighbours on the membership rings. An
-observer floods a signed accusation if the member is silent or its port refuses connections. The
-accusation asks the other observers to check the member too, and asks the member to respond (SWIM's
-indirect probe). Every peer keeps the accusations against each member as a set. The state of the
-member follows from this set and the clock, so peers with equal sets agree without sending their
-conclusions. A record of the member with a higher incarnation (a refutation) clears the set.
+Theory of operation. An observer floods an accusation if a member is silent or its port refuses
+connections. The accusation asks the other observers to check the member too, and asks the member to
+respond (SWIM's indirect probe). Every peer keeps the accusations against each member as a set. The
+state of the member follows from this set and the clock, so peers with equal sets agree without
+sending their conclusions. A member entry with a higher incarnation refutes and clears the set.
 
 Example, with a single ring A-B-C-D-E-A. The observers of C are B and D. If C fails, both accuse it,
 and C becomes suspect and then dead. If B and C fail together, each has only one observer left,
 which is not enough. So A, which misses B, goes on to observe C, and D goes on to observe B. Then A
 and D both miss B and C, and each counts the other's accusations against both.
-
-The owner of a `Detector` reports what happens by these calls:
-- `accuse`: this peer has found a member silent, or its dial was refused;
-- `hear`: accusations have arrived by flooding;
-- `read`: fates have arrived from another peer's table;
-- `meet` and `lost`: a link has opened or ended;
-- `listen`: any message has arrived;
-- `beat`: a heartbeat interval has passed;
-- `excuse`: this process was stalled;
-- `run`: a timeout may have ended (see `wake_at`).
 
 Rules kept here:
 - an accusation counts if its author and its subject are adjacent among the live members of some
@@ -57,8 +33,6 @@ Rules kept here:
 
 Sources: SWIM (Das et al., DSN 2002), Lifeguard (Dadgar et al., DSN-W 2018); observers by their
 position in the graph as in Rapid (Suresh et al., USENIX ATC 2018, section 4).
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -93,9 +67,7 @@ class Detector:
         signer: Signer | None = None,
         is_linked: Callable[[str], bool] = lambda peer: False,
     ) -> None:
-        """`known` has the member table, the rings and the outbox for news. `profile` has the time
-        constants. `is_linked(peer)` tells whether there is a live link to a member.
-        """
+        """`is_linked(peer)` tells whether there is a live link to a member."""
         self._signer: Signer = signer or NoSigner(known.table.my_id)
         self._known = known
         self._table = known.table
@@ -520,7 +492,7 @@ class Detector:
             return
         self._next_refutation_at = now + self._profile.suspicion_shortest_s / 2
         # The table never stores a suspicion of this peer itself. It answers one by raising this
-        # peer's incarnation, and the new record is then flooded.
+        # peer's incarnation, and the new entry is then flooded.
         self._declare(self._table.my_id, accusers, State.SUSPECT, now)
 
     def _declare(

@@ -1,17 +1,12 @@
-"""Settles *disputes*: members that are dead in one member table, and live in a neighbour's. This
-peer dials such a member, and the result decides.
+"""Settles *disputes*: members that are dead in one peer's table, and live in a neighbour's.
 
-Normally, signed *accusations* by a member's *observers* decide whether it is dead
-(`overlay.detection.detector`). The result is the member's *fate*: its state, with these accusations
-as *votes*. But after a large failure, a long network split or a restart with an old table, peers
-disagree about who observes whom. Then the same accusations convince one peer and not the next, and
-each comparison of their tables shows the difference again.
+Normally, accusations decide whether a member is dead (`detector`). But after a large failure, a
+long network split or a restart with an old table, peers disagree about who observes whom. Then the
+same accusations convince one peer and not the next, and each comparison of their tables shows the
+difference again. So this peer dials such a member, and the result decides.
 
-A member *refutes* a fate by raising its *incarnation*, a counter in its signed *record*. A
-*verdict* is a death in this peer's table, and to *acquit* a member is to withdraw the verdict. A
-*look* is a dial that checks whether a member is alive. The caller reports differences with
-`dead_elsewhere` and `live_elsewhere`, dials the members of `take_looks`, and reports each result
-with `found` or `not_found`.
+The caller reports differences with `dead_elsewhere` and `live_elsewhere`, dials the members of
+`take_looks`, and reports each result with `found` or `not_found`.
 
 Rules kept here:
 - a dispute is first left alone for the longest suspicion timeout, in which new accusations or a
@@ -23,8 +18,6 @@ Rules kept here:
   signatures, or has declared most members dead. If such a member turns out to be alive, the peer
   withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
   would need a dial, or would flood the network with a refutation.
-
-The class does no I/O and reads no clock: the time is the argument `now`.
 """
 
 from __future__ import annotations

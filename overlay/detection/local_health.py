@@ -14,8 +14,6 @@ round-trip time. The timeouts are based on it if it is longer than the configure
 Source: Dadgar, Phillips & Currey, "Lifeguard: Local Health Awareness for More Accurate Failure
 Detection", DSN-W 2018, section IV-A (the multiplier; S = 8 there and in memberlist). That paper
 counts missed probe answers; the lag of the event loop measures the same problem directly.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations

@@ -1,15 +1,10 @@
 """Tracks the members that do not answer this peer, and observes further members beyond them.
 
-The members are arranged on several *rings*, and each member is *observed* by its neighbours on
-them. An observer *accuses* a member that does not answer. A *verdict* is the decision that the
-member is dead (`overlay.detection.detector`).
-
-This peer *misses* a member from its own accusation until the member has a link, a new incarnation
-or a verdict. Usually the verdict comes within a second. If it does not, the member's other
-observers may have failed too. This peer then *passes* the member: it also observes and dials the
-next member on the ring, and so on until a member answers. So two survivors walk towards each other
-from both ends of a gap, link up, and both accuse every member in between. A peer that misses all
-members is *alone*.
+This peer misses a member from its own accusation until the member has a link, a new incarnation or
+a verdict. Usually the verdict comes within a second. If it does not, the member's other observers
+may have failed too. This peer then *passes* the member: it also observes and dials the next member
+on the ring, and so on until a member answers. So two survivors walk towards each other from both
+ends of a gap, link up, and both accuse every member in between.
 
 Rules kept here:
 - only this peer's own failed dials and silent links make it pass a member. Accusations by others
@@ -17,8 +12,6 @@ Rules kept here:
 - a member that this peer no longer observes is no longer missed;
 - a passed member is not dialled again unless it is a regular neighbour, and members are passed only
   at a heartbeat. So the walk makes at most six new dials in each heartbeat interval.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -79,7 +72,7 @@ class MissedMembers:
     @property
     def sought(self) -> frozenset[str]:
         """The members to keep links to: the regular neighbours, and the first member beyond each
-        run of passed members. The same object is returned while nothing changes.
+        series of passed members. The same object is returned while nothing changes.
         """
         wanted = self._graph.all_wanted
         if not self._passed:
