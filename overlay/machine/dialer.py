@@ -1,18 +1,16 @@
-"""Decides which peers to dial and when. It is a part of the overlay's state machine, which performs
-no I/O itself. Four kinds of targets are dialled:
-- neighbours to which this peer needs a link, and has none;
-- *seeds*, the addresses through which this peer was told to join the network;
-- *absent* members, which are dead or have left, so that a split network can reunite;
-- members whose reported failure must be verified. The single dial that does so is a *check*.
+"""Decides which peers to dial, and when.
 
-Two dials *cross* if both peers dial each other at the same time. The names that end in `_s` are
-time constants of `overlay.timing.Profile`.
+Four kinds of targets are dialled:
+- neighbours to which this peer needs a link, and has none;
+- seeds;
+- absent members, so that a split network can reunite (`redials` chooses them);
+- members whose reported failure must be verified. The single dial that does so is a *check*.
 
 Rules kept here:
 - there is one dial per target at a time. The wait after a failure grows exponentially, with jitter;
-- of two neighbours, one dials at once, and the other only after `courtesy_s`. A peer that others
-  cannot reach dials first; otherwise the peer with the lower id does. This avoids double links, and
-  still works if only one of the two can dial;
+- of two neighbours, one dials at once, and the other only after `courtesy_s`. A hidden peer dials
+  first; otherwise the peer with the lower id does. This avoids double links, and still works if
+  only one of the two can dial;
 - a lost link is dialled again at once. But if the link ended right after it was opened, the dial
   waits;
 - the first dial after a lost link has a short timeout and is repeated at once, because a dying
@@ -20,12 +18,8 @@ Rules kept here:
 - seeds are dialled while this peer has no link at all, and once for each call of `ask`. While this
   peer has links, a seed is dialled as rarely as an absent member, until the member at its address
   is live;
-- `overlay.machine.redials` chooses the absent members;
-- members whose state is in doubt are verified one after the other, so a malicious peer that reports
-  all members as dead causes only a few dials per second. The order is random, so that peers with
-  the same doubts share the work.
-
-Pure: time is an argument, randomness is injected.
+- checks start one after the other, so a malicious peer that reports all members as dead causes only
+  a few dials per second. The order is random, so that peers with the same doubts share the work.
 """
 
 from __future__ import annotations
@@ -306,8 +300,8 @@ class Dialler:
         return []
 
     def _incarnation_and_liveness(self, peer: str) -> tuple[int, bool]:
-        """A member's incarnation (the version of its record; -1 if the member is unknown), and
-        whether it is live. If either changes, newer information has made a check unnecessary.
+        """A member's incarnation (-1 if the member is unknown), and whether it is live. If either
+        changes, newer information has made a check unnecessary.
         """
         entry = self._table.get(peer)
         return (entry.incarnation if entry else -1), self._table.is_live(peer)
@@ -317,7 +311,7 @@ class Dialler:
         self._running_checks.discard(target)
 
     def _due_absent(self, now: float, *, alone: bool) -> list[Dial]:
-        """Return the dials of dead or departed members, about once in `heal_s`."""
+        """Return the dials of absent members, about once in `heal_s`."""
         if now < self._heal_at:
             return []
         self._heal_at = now + self._jitter(self._profile.heal_s)
@@ -343,15 +337,14 @@ class Dialler:
         # A dial through a relay takes longer, so it never gets the short timeout.
         quick = attempt is not None and attempt.quick and not any(map(is_relayed, addresses))
         timeout_s = self._profile.quick_dial_s if quick else self._profile.dial_timeout_s
-        # It also crosses three busy machines and their lines, so each failure gives it more time.
+        # A relayed dial passes three busy machines and their lines, so each failure gives it more
+        # time.
         if attempt is not None and any(map(is_relayed, addresses)):
             timeout_s += attempt.wait_s - self._profile.redial_first_s
         return Dial(peer, addresses, timeout_s)
 
     def _addresses(self, peer: str) -> tuple[str, ...]:
-        """Return a member's addresses, also for a *former* member, which has been absent for so
-        long that the table has dropped it.
-        """
+        """Return a member's addresses, also if the table has dropped it after a long absence."""
         former = self._table.former.get(peer)
         entry = former.member.entry if former is not None else self._table.get(peer)
         return entry.addresses if entry is not None else ()

@@ -1,9 +1,4 @@
-"""The inputs (events) and outputs (effects) of the overlay machine.
-
-The *machine* (`overlay.machine.machine`) makes the overlay's decisions without I/O. A *driver*,
-which is the runtime or the simulator, passes it events and performs its effects. A *link* is a
-lasting connection to another member. A peer is *homeless* while it has no network yet.
-"""
+"""The inputs (events) and outputs (effects) of the overlay's machine."""
 
 from __future__ import annotations
 
@@ -26,8 +21,8 @@ DialOutcome = Literal["refused", "unreachable", "declined"]
 class LinkUp:
     """A link to another member is ready.
 
-    - `entry`: that member's signed entry, with its id, name and addresses;
-    - `digest`: the hash of that member's member table;
+    - `entry`: that member's entry;
+    - `digest`: the digest of that member's table;
     - `target`: the target of this peer's Dial; '' if the other peer dialled;
     - `instance`: random bytes that change when the other peer's process restarts;
     - `way`: whether the connection is direct, hole-punched or relayed;

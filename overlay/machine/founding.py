@@ -1,8 +1,8 @@
 """Decides which peer founds the network when all peers were started with `--join`.
 
-If several peers start together, each with the others' addresses as its *seeds*, then every peer
-finds only peers that have no network either. The peer with the lowest id then founds the network.
-Peers tell each other the lowest id that they know, in a message called a *candidacy*.
+If several peers start together, each with the others' addresses as its seeds, then every peer finds
+only homeless peers. The peer with the lowest id then founds the network. Peers tell each other the
+lowest id that they know, in a `Candidacy`.
 
 Rules kept here:
 - a peer founds a network only if it has heard of no lower id for a while, and still has contact
@@ -12,10 +12,8 @@ Rules kept here:
   passing it around;
 - while any of these peers has a seed that does not answer, no peer founds a network. An existing
   network may be behind that seed, and two networks can never be merged. So a peer with an
-  unreachable seed tells the others to *hold* (wait). They forward the remaining time, reduced at
+  unreachable seed tells the others to wait (`hold_s`). They forward the remaining time, reduced at
   every hop, so the waiting ends soon after the seed answers.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -107,7 +105,7 @@ class Founding:
         return self._lowest == self._my_id and now >= self.due_at()
 
     def _forget_gone(self, now: float) -> None:
-        """Forget a lower id whose owner has sent nothing for too long."""
+        """Forget a lower id whose peer has sent nothing for too long."""
         if self._lowest != self._my_id and now >= self.due_at():
             self._lowest = self._my_id
             self._lowest_sent_at = math.inf

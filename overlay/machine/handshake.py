@@ -1,10 +1,8 @@
 """Decides in the handshake of a link whether two peers may link, and which network they then share.
 
 The real overlay and the simulator both use these functions. The dialling peer sends a `Hello`, and
-the other peer answers with a `Welcome` or a `Refuse`. The *author* of a message is its sender, and
-the message has the author's *record*: its signed id, name and addresses. A peer without a network
-is *homeless*, and *adopts* the network of the peer that it links to. Peers of different networks
-never link.
+the other peer answers with a `Welcome` or a `Refuse`. A greeting's field `record` has the member
+entry of its author. Peers of different networks never link.
 """
 
 from __future__ import annotations
@@ -26,8 +24,7 @@ def make_hello(
 ) -> Hello:
     """Build the dialling peer's first message.
 
-    `instance` identifies this run of the process, and `link_id` the new link. `adopting` is true if
-    this peer is willing to join the other peer's network.
+    `adopting` is true if this peer is willing to join the other peer's network.
     """
     table = machine.table
     return Hello(
@@ -130,11 +127,11 @@ def is_wrong_member(target: str, answering: str, table: Membership) -> bool:
 
 
 def check_author(entry: MemberEntry, proven: str, signer: Signer) -> Refuse | None:
-    """Verify the record in a Hello or Welcome. Returns a Refuse if its certificate is not valid
-    now.
+    """Verify the member entry in a Hello or Welcome. Returns a Refuse if its certificate is not
+    valid now.
 
     `proven` is the id that TLS has authenticated; '' in a network without encryption. Raises
-    WireError if the record belongs to another peer, and Forged if its signature is wrong.
+    WireError if the entry belongs to another peer, and Forged if its signature is wrong.
     """
     if proven and entry.peer_id != proven:
         raise WireError(f"{short(proven)} speaks in the name of {short(entry.peer_id)}")
@@ -146,7 +143,7 @@ def check_author(entry: MemberEntry, proven: str, signer: Signer) -> Refuse | No
 
 
 def revocation_of(entry: MemberEntry, table: Membership) -> Revocation | None:
-    """Return the revocation that keeps the member with this record out of the network, or None."""
+    """Return the revocation that keeps the member with this entry out of the network, or None."""
     revocations = table.revocations
     if not revocations or not entry.chain:
         return revocations.get(entry.peer_id)

@@ -1,22 +1,15 @@
-"""Tracks the state of each live link for the overlay's state machine. From that state it decides
-when a neighbour counts as silent, when two member tables need a repair, and when a link is no
-longer needed.
-
-A link is *wanted* if the overlay's graph contains it. Any other link is a *guest*, such as the
-first link of a peer that has just joined. A *digest* is a hash of a peer's member table.
+"""Decides for each link when it is silent, when the two tables need a repair, and when to close it.
 
 Rules kept here:
 - a link is silent after an adaptive timeout, which depends on the intervals between its heartbeats.
   The timeout is shorter if others suspect the neighbour. It is longer if heartbeats have been late,
   if this peer itself is slow, or if most of its neighbours are silent
   (`overlay.detection.local_health`);
-- heartbeats contain the sender's digest. Two different tables need a repair if neither has changed
-  between two heartbeats, or if they have differed for a long time. Otherwise, the missing news is
-  probably still on its way;
+- heartbeats contain the digest of the sender's member table. Two different tables need a repair if
+  neither has changed between two heartbeats, or if they have differed for a long time. Otherwise,
+  the missing news is probably still on its way;
 - the peer that dialled a guest link closes it as soon as all its wanted links are up. The other
   peer waits longer, because a new peer may have no other link yet.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -205,7 +198,7 @@ class Links:
     # Unwanted links.
 
     def guests(self, wanted: frozenset[str]) -> int:
-        """The number of links that are not in the graph."""
+        """The number of links that are not wanted."""
         return sum(peer not in wanted for peer in self._links)
 
     def drained(self, wanted: frozenset[str], now: float) -> list[str]:

@@ -1,20 +1,11 @@
 """Reacts when a link opens, ends or falls silent, and decides which links to dial or close.
 
-This is a part of the overlay's state machine, and does no I/O: it appends *effects*, such as Dial
-and CloseLink, which the runtime performs.
-
 The member table determines which links this peer needs. `reconcile` compares these with the
 existing links, and dials or closes links. A lost link is dialled again at once. If that fails, this
-peer *accuses* the member, which tells the failure detector and other peers that the member may be
-dead. `overlay.machine.reach` decides whether a failed dial is evidence for that.
+peer accuses the member, provided that the failed dial is evidence (`reachability`).
 
-A member's *record* is its signed entry in the table, and its *fate* is its state if it is suspect,
-dead or has left. A member *refutes* a false fate by announcing a record with a higher incarnation
-number.
-
-A peer *observes* the members next to it on the membership rings, which are cyclic orders of all
-members. It *misses* a member that it has accused and still cannot reach, and then also observes the
-members beyond it (`overlay.detection.missed`).
+If an accused member stays unreachable, this peer also observes and dials the next members on the
+hash rings (`overlay.detection.missed`).
 """
 
 from __future__ import annotations
@@ -67,15 +58,14 @@ class Linking:
         self._graph = known.graph
         self._links = links
         self._detector = detector
-        # The members that this peer misses. Its `sought` has the members to keep links to: the
-        # regular neighbours (`graph.all_wanted`), and the next members beyond missed ones.
+        # The members that this peer has accused and still cannot reach. Its `sought` has the
+        # members to keep links to: the regular neighbours (`graph.all_wanted`), and the next
+        # members beyond missed ones.
         self._missed = detector.missed
         self._dialler = dialler
-        # Decides which peer founds the network, while this peer has none.
         self._founding = founding
         # Knows which members this peer can dial (`reach.others`).
         self._reach = reach
-        # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = tables
         self._profile = profile
         self._effects = effects
@@ -86,9 +76,7 @@ class Linking:
         self._reconciled = None
 
     def on_link_up(self, event: LinkUp, now: float) -> None:
-        """Record a new link. Send the other peer any record or fate of itself that it has to
-        refute.
-        """
+        """Note a new link. Send the other peer any entry or fate of itself that it must refute."""
         peer = event.entry.peer_id
         was_not_live = not self._table.is_live(peer)
         # This peer has dialled one member, and another member has answered at that address. For the
@@ -96,8 +84,8 @@ class Linking:
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
         wanted = self._graph.all_wanted
-        # If this peer had fewer than half of its wanted links, it was probably cut off. Guests, the
-        # links that it does not want itself, are not counted.
+        # If this peer had fewer than half of its wanted links, it was probably cut off. Guests are
+        # not counted.
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
         # Tell each part of the state machine about the link.
@@ -118,7 +106,7 @@ class Linking:
             self.tell_revoked(peer, revocation, now)
             return
         held = self._table.get(peer)
-        # The table may hold a newer record of the peer, from before its restart or from another
+        # The table may hold a newer entry of the peer, from before its restart or from another
         # daemon with the same key. Send it, so that the peer can refute it.
         entries = (held,) if held is not None and held != event.entry else ()
         # Also send a suspicion or death of the peer, so that it refutes with a new incarnation.
@@ -151,16 +139,15 @@ class Linking:
         if not is_id(target):
             self._on_seed_failed(event, is_retry=is_retry)
             return
-        # A dial has one of three outcomes: "unreachable" (no answer), "refused" (the port is
-        # closed), or "declined" (the peer has answered, but accepts no link). The first dial after
-        # a lost link has a short timeout, so "unreachable" proves nothing then.
+        # The first dial after a lost link has a short timeout, so "unreachable" proves nothing
+        # then.
         is_inconclusive = is_first_after_loss and event.outcome == "unreachable"
         is_evidently_alive = target in self._links or event.outcome == "declined"
         if not is_evidently_alive and not is_inconclusive:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _on_seed_failed(self, event: DialFailed, *, is_retry: bool) -> None:
-        """Handle a failed dial of a *seed*, an address that the user has given for joining.
+        """Handle a failed dial of a seed.
         `is_retry` is true for the rare dials that go on after this peer has joined.
         """
         seed = event.target

@@ -1,18 +1,16 @@
 """The overlay's decisions: events in, effects out. No sockets, clocks or tasks.
 
 Theory of operation. The machine holds what this peer knows (`overlay.membership.view`), the state
-of its live links, and the failure detector. A *driver*, which is the runtime or the simulator,
-passes it events and performs its effects.
+of its live links, and the failure detector. Its driver is the runtime or the simulator.
 
-*News* is a change of a member's entry or state, an accusation that a member has failed, or a
-revocation. The machine forwards news once, on every link except the link that it came from. So news
-floods the overlay in as many hops as the graph's diameter. The member table determines which links
-this peer needs; `linking` dials them, and replaces lost links.
+The machine forwards each new member entry, fate, accusation and revocation once, on every link
+except the link that it came from. So such news floods the overlay in as many hops as the graph's
+diameter. The member table determines which links this peer needs; `linking` dials them, and
+replaces lost links.
 
-Member tables that stay different are compared part by part (`overlay.membership.anti_entropy`). A
-peer without a network dials its *seeds*, the addresses that it was told to join. It goes on until a
-seed has a network, or until the peers without a network agree which of them founds one
-(`founding`).
+Member tables that stay different are repaired (`overlay.membership.anti_entropy`). A homeless peer
+dials its seeds until one of them has a network, or until the homeless peers agree which of them
+founds one (`founding`).
 
 Rules kept here:
 - `handle(event, now)` never blocks, never fails on what a peer sent, and returns every effect;
@@ -71,9 +69,8 @@ from overlay.wire.messages import (
 )
 from overlay.wire.revocation import Revocation
 
-# The limit for simultaneous links that are not in the graph ("guests"). New peers use them for
-# about half a second each, to learn their neighbours. So a hundred peers that join at once are
-# admitted within a few seconds.
+# The limit for simultaneous guest links. New peers use them for about half a second each, to learn
+# their neighbours. So a hundred peers that join at once are admitted within a few seconds.
 MAX_GUESTS = 32
 # If a second link between two peers opens within this time, both have dialled at once. After this
 # time, a second link is taken to replace a broken link.
@@ -95,7 +92,7 @@ class OverlayMachine:
         table: Membership | None = None,
         rings: Rings | None = None,
     ) -> None:
-        """`signer` signs this peer's statements (default: no signatures). A simulation passes
+        """`signer` makes this peer's signatures (default: none). A simulation passes
         `table` and `rings` for a peer that starts in an existing network."""
         self.table = table or Membership(me, signer=signer)
         self.graph = Neighbourhood(network_id, self.table, rings=rings)
@@ -151,8 +148,7 @@ class OverlayMachine:
 
     def prefers_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
         """Whether to refuse an incoming link from `peer` in favour of this peer's own dial. If both
-        dial at once, the dial of the lower id wins. `instance` identifies the run of the other
-        peer's process."""
+        dial at once, the dial of the lower id wins."""
         if self.table.my_id > peer:
             return False
         link = self._links.get(peer)
@@ -305,7 +301,7 @@ class OverlayMachine:
         return self.handle(Wake(), now)
 
     def describe_me(self, now: float, **changes: Any) -> list[Effect]:
-        """Change this peer's own record (name, own addresses, data part), and broadcast it."""
+        """Change this peer's own entry (name, own addresses, data part), and broadcast it."""
         if "addresses" in changes:
             changes["addresses"] = self.reach.addresses(changes["addresses"])
         self._known.describe_me(now, **changes)
@@ -330,7 +326,7 @@ class OverlayMachine:
                 self._on_news(peer, message, now)
             case SyncRequest():
                 # The tables may differ because certificates have expired. Declare such members
-                # dead, and then send the parts of the table that differ.
+                # dead, and then send the buckets of the table that differ.
                 self._tables.find_expired(message, now)
                 self._linking.send(peer, *self._tables.answer(message))
             case SyncPage():
@@ -342,7 +338,7 @@ class OverlayMachine:
                 assert_never(message)
 
     def _on_page(self, peer: str, page: SyncPage, now: float) -> None:
-        """Merge a *page*, one message with a part of a neighbour's member table."""
+        """Merge a message with a part of a neighbour's member table."""
         disputes = self._detector.disputes
         live = self._tables.learn(page, peer, now)
         # These members are live in the neighbour's table. If one is dead in this peer's table, the
@@ -356,13 +352,13 @@ class OverlayMachine:
         self._linking.look_for(disputes.take_looks())
 
     def _on_fates(self, peer: str, fates: Iterable[Fate], now: float) -> None:
-        """Handle a neighbour's *fates*, which say that members are suspect, dead or have left."""
+        """Handle the fates that a neighbour has sent."""
         newly_accused = self._detector.read(fates, peer, now)
         # If this peer cannot reach such a member either, it repeats its own accusation.
         self._linking.confirm(newly_accused, now)
 
     def _on_news(self, peer: str, news: News, now: float) -> None:
-        """Handle flooded news: member records, fates and accusations."""
+        """Handle flooded news: member entries, fates and accusations."""
         for entry in news.records:
             self._known.learn(entry, peer, now)
         if news.fates:
@@ -405,7 +401,6 @@ class OverlayMachine:
             self._run_timers(now)
         if now >= self._known.outbox.due_at():
             self._flush(now)
-        # It is this peer's turn to found the network.
         if not self.network_id and self._founding.take(now):
             self._effects.append(Found())
         self._linking.reconcile(now, is_timer_due=now >= self._wake_at)

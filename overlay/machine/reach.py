@@ -1,21 +1,14 @@
 """Chooses between direct and relayed connections, to other members and to this peer.
 
-A member's *own addresses* are those at which it listens itself.
-A peer is *hidden* if others cannot dial it, for example behind a router. A *relay* is a member that
-forwards connections to such a peer. A peer's *observers* are the neighbours that watch it for
-failure. This module is a part of the overlay's state machine, and does no I/O.
-
 Theory of operation. When a link opens between two members that observe each other, each *dials
-back* the other's address once (`overlay.machine.reachability`). So a peer notices that it is hidden
-if at least half of its observers never connect to its own addresses. It then announces two relays,
-chosen among the members that it has dialled itself and that forward connections. It keeps links to
-these relays, and other members reach it through them. While a link is relayed, the peer tries from
-time to time to *upgrade* it to a direct connection.
+back* the other's address once (`reachability`). So a peer notices that it is hidden if at least
+half of its observers never connect to the addresses at which it listens, its *own addresses*. It
+then announces two relays, chosen among the members that it has dialled itself and that forward
+connections. It keeps links to these relays, and other members reach it through them. While a link
+is relayed, the peer tries from time to time to *upgrade* it to a direct connection.
 
 A peer counts only the connections that really arrive, and trusts no report. So a malicious member
 can only withhold its own connection.
-
-Pure: time is an argument, randomness is injected.
 """
 
 from __future__ import annotations
@@ -62,7 +55,7 @@ class _Upgrade:
 
 
 class Reach:
-    """Chooses between direct and relayed connections, to other members and to this peer."""
+    """One peer's relays, and its routes to other members."""
 
     def __init__(
         self,
@@ -164,7 +157,7 @@ class Reach:
         self._direct_callers.add(peer)
 
     def linked(self, event: LinkUp, now: float) -> None:
-        """Record what a new link shows about who can dial whom."""
+        """Note what a new link shows about who can dial whom."""
         entry = event.entry
         peer = event.entry.peer_id
         # `event.target` is what this peer has dialled; '' if the other peer has dialled.
@@ -222,7 +215,7 @@ class Reach:
             self.is_hidden = 2 * len(connected) <= len(tried)
 
     def _announce_relays(self, now: float) -> None:
-        """Bring the relays in this peer's record up to date. A peer that is not hidden has none."""
+        """Bring the relays in this peer's entry up to date. A peer that is not hidden has none."""
         if self.is_hidden is None:
             return
         me = self._table.me
@@ -337,8 +330,8 @@ class Reach:
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
             # Try the member's own addresses, unless it is hidden.
             addresses = () if entry.relays else own
-            # Also try hole punching, in which a relay lets both ends dial each other at the same
-            # moment. One end is enough to ask for that: the end that has dialled the link.
+            # Also try hole punching. One end is enough to ask a relay for that: the end that has
+            # dialled the link.
             if link.dialled:
                 punched = [punched_address(relay, peer) for relay in self._relays_to(peer)]
                 addresses = (*addresses, *punched[:1])

@@ -1,13 +1,8 @@
-"""Tracks which members this peer can dial, and decides whether a failed dial is evidence that a
-member has failed.
-
-It covers the members that this peer *observes*, which means watches for failure. If an observed
-member seems to have failed, this peer *accuses* it. A member that is alive *refutes* an accusation
-by raising its *incarnation* number.
+"""Tracks which observed members this peer can dial, and whether a failed dial is evidence.
 
 A router refuses connections for the peers behind it, and a firewall drops them, while those peers
-are alive. So a failed dial proves something only if this peer has reached the member's address
-before, and the member has not restarted since.
+are alive. So a failed dial is evidence of a member's failure only if this peer has reached the
+member's address before, and the member has not restarted since.
 
 Rules kept here:
 - an incoming link does not prove that the member's address works. So this peer dials the member
@@ -20,8 +15,6 @@ Rules kept here:
 - the accusation is repeated with growing pauses. If the member refutes it, the member is alive but
   unreachable, and the pauses grow much faster. The accusations never stop, because the member may
   fail later.
-
-Pure: time is an argument.
 """
 
 from __future__ import annotations
@@ -36,9 +29,7 @@ MAX_PAUSE = 16
 MAX_REFUTED_PAUSE = 160
 
 Place = tuple[bytes, tuple[str, ...]]
-"""Where a member runs: the random `instance` of its process, which changes at a restart, and its
-own addresses.
-"""
+"""Where a member runs: its instance, and the addresses at which it listens."""
 
 
 @dataclass(slots=True)
@@ -82,7 +73,7 @@ class Reachability:
     def linked(
         self, peer: str, instance: bytes, addresses: tuple[str, ...], *, dialled: bool
     ) -> None:
-        """Record that a link is up. `dialled` is true if this peer has dialled it directly.
+        """Note that a link is up. `dialled` is true if this peer has dialled it directly.
         `instance` and `addresses` are the member's `Place`.
         """
         self._refusing.discard(peer)
@@ -99,7 +90,7 @@ class Reachability:
             self._reached.pop(peer, None)
 
     def reached(self, peer: str) -> None:
-        """Record that dialling the member back has succeeded."""
+        """Note that dialling the member back has succeeded."""
         if peer in self._probed:
             self._reached[peer] = self._probed[peer]
 
@@ -125,7 +116,7 @@ class Reachability:
         self.hurry(peer, self._refused_s)
 
     def hurry(self, peer: str, wait_s: float) -> None:
-        """The first accusation of an absent member is due `wait_s` after its absence began."""
+        """Accuse a member for the first time when it has had no link for `wait_s`."""
         absence = self._absent.get(peer)
         if absence is not None and not absence.was_accused:
             absence.accuse_at = min(absence.accuse_at, absence.since + wait_s)

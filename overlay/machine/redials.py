@@ -1,11 +1,8 @@
-"""Chooses which *absent* members to dial. A member is absent if it is dead, has left, or has been
-gone so long that it is only a *former* member. Without these dials, a split network would never
-reunite. `overlay.machine.dialer` calls this every `heal_s`, a time constant of
-`overlay.timing.Profile`.
+"""Chooses which absent members to dial, so that a split network reunites.
 
 Rules kept here:
-- an absent member is dialled with growing pauses, for as long as this peer knows it
-  (`Profile.redial_absent_s`);
+- an absent member is dialled with growing pauses (`Profile.redial_absent_s`) for as long as this
+  peer knows it, even after the table has dropped it (`table.former`);
 - a peer dials at that full rate only the dead members that it has reached before. Any other absent
   member is dialled at that rate by all live members together. Its address may now belong to an
   unrelated host, and a member that has left dials by itself when it starts again;
@@ -14,10 +11,8 @@ Rules kept here:
   each member is dialled eventually;
 - after a start, each absent member is dialled once more, FIRST_DIALS at a time, because this peer
   may have a new address that none of them knows;
-- absent *relays* (members that only forward connections) are dialled every `heal_s` by about one
-  live member, and by each peer without links. A relay cannot dial the members that need it.
-
-Pure: time is an argument, randomness is injected.
+- absent relays are dialled every `heal_s` by about one live member, and by each peer without links.
+  A relay cannot dial the members that need it.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Chooses the protocol version of a link, and remembers the peers that have no version in common
-with this one.
+"""Chooses a link's protocol version, and remembers the peers without a common version.
 
-Each release speaks a range of protocol versions. A *conflict* is a peer whose range does not
-overlap with this release's range. Conflicts are shown to the user, with the advice which peer to
-upgrade.
+Each release speaks a range of protocol versions. A peer whose range does not overlap with this
+release's is shown to the user as a *conflict*, with the advice which peer to upgrade.
 
 Rules kept here:
 - a conflict is forgotten when a link to the peer opens, or FORGET_S after the peer's last
@@ -73,7 +71,7 @@ class VersionConflicts:
         self._by_peer: dict[str, VersionConflict] = {}
 
     def add(self, conflict: VersionConflict) -> bool:
-        """Add or renew an entry. Returns whether the peer or its versions are new."""
+        """Add or renew a conflict. Returns whether the peer or its versions are new."""
         known = self._by_peer.pop(conflict.peer, None)
         self._by_peer[conflict.peer] = conflict
         if len(self._by_peer) > MAX_CONFLICTS:
