@@ -1,14 +1,10 @@
 """Builds the Base-(k+1) graph, in which n peers reach their exact average in O(log n) rounds.
 
-A *position* is a peer's number, 0 to n − 1. In each *round*, every position averages its vector
-(its model) with a few partners. The result is a `Schedule`: the weighted graphs of the rounds of
-one *period*, after which they repeat. `mixing_graph` maps the positions to real peers.
-
 Takezawa, Sato, Bao, Niwa & Yamada, "Beyond Exponential Graph: Communication-Efficient Topologies
 for Decentralized Learning via Finite-time Convergence", NeurIPS 2023, section 4. A position has at
 most k partners per round, and the product of a period's matrices is the averaging matrix.
 
-The construction, with base = k + 1:
+The construction writes numbers in the base k + 1:
 - a *hyper-hypercube* is for a group whose size has no prime factor above the base. It numbers the
   members in a mixed radix system and averages along one digit per round;
 - the *simple* graph is for any other size. It writes the size in the base, with one block per
@@ -23,8 +19,8 @@ Examples with k = 1, so base 2:
   Then members 0 and 4 each take 4/5 of the other's vector, which gives member 4 the exact average.
   Two more rounds of the large block give it to the others.
 
-Every function returns a list of rounds, each a list of weighted edges between the given members, so
-it works on any subset of the positions.
+Each construction returns a list of rounds, each a list of weighted edges between the given members,
+so it works on any subset of the positions.
 """
 
 from __future__ import annotations
@@ -123,7 +119,7 @@ def _hyper_hypercube(members: Members, base: int) -> list[Edges]:
     factors = _factors(len(members), base)
     assert factors is not None, "a prime factor of the size is above the base"
     rounds = []
-    # Members that differ only in the current digit are `stride` apart, within a run of `span`
+    # Members that differ only in the current digit are `stride` apart, within a range of `span`
     # members. With the factors (2, 3), the groups are 01, 23, 45, and then 024, 135.
     stride = 1
     for factor in factors:

@@ -1,11 +1,6 @@
-"""Estimates how fast gossip averaging converges on a graph, in pure Python.
+"""Estimates how fast gossip averaging converges on a graph, by the power method on sparse rows.
 
-In each round of gossip, every peer replaces its vector by a weighted average with its neighbours.
-The *disagreement* is the norm of the vectors' differences from their mean. A *position* is a peer's
-number, and a *period* is the series of rounds after which the graphs repeat.
-
-This module uses the power method on sparse rows. `mixing_matrix.spectral_gap` is exact, but needs
-numpy, which the daemon does not import.
+`mixing_matrix.spectral_gap` is exact, but needs numpy, which the daemon does not import.
 """
 
 from __future__ import annotations
@@ -23,8 +18,8 @@ EXACT = 1e-10
 
 
 def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
-    """Estimate 1 − f, where f is the factor by which an average round shrinks the disagreement. If
-    all rounds have the same graph, this is the spectral gap 1 − |λ₂|.
+    """Estimate 1 − f, where f is the factor by which an average round shrinks the disagreement's
+    norm. If all rounds have the same graph, this is the spectral gap 1 − |λ₂|.
 
     `rounds[r][i]` maps other positions to the weights with which position i averages them in round
     r. Its own vector has the remaining weight. The error of the estimate is about 0.01. The result

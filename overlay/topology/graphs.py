@@ -1,10 +1,4 @@
-"""Builds the standard graphs (ring, torus, exponential, …) along which peers average their models.
-
-Each function takes n, the number of peers, and returns a `Schedule`. A *position* is a peer's
-number, 0 to n − 1, and its *vector* is its model. A *schedule* has one graph for each round, and
-repeats after a *period* of rounds. A *row* holds the weights with which one position averages the
-others. Where a graph gives no weights, the *job's rule* (Metropolis or uniform, a setting of the
-training) computes them. `mixing_graph` calls these functions and maps the positions to real peers.
+"""Builds the schedules of the standard graphs (ring, torus, exponential, …) for n peers.
 
 Rules kept here:
 - equal arguments give equal schedules on every machine and Python version. A seed is a string,
@@ -14,8 +8,6 @@ Rules kept here:
 - every function works for any n ≥ 0; its docstring says what happens if n is too small;
 - the job's rule sets the weights, except if the graph requires certain weights (exponential graphs,
   matchings, an explicit graph).
-
-The Base-(k+1) graph is in its own module, `base_k`.
 """
 
 from __future__ import annotations

@@ -1,16 +1,9 @@
-"""Computes the *mixing graph*, which says with which other peers a peer averages its model.
-
-Every peer computes the graph itself, from its *table* of the network's members. A *topology* is a
-kind of graph, such as a ring. A *vector* is a model's parameters. A *row* holds one peer's partners
-and weights in one round. Some topologies have a different graph in each round, and repeat after a
-*period*; a `Schedule` holds these graphs for the *positions* 0 to n − 1. Where a graph gives no
-weights, the *job's rule* (Metropolis or uniform) computes them. A *hash ring* is a pseudorandom
-circular order of all members. A *link* is a connection between two peers.
+"""Computes a job's mixing graph from the network's members: each peer's partners and links.
 
 Rules kept here:
-- a graph depends only on the network id and the set of members, so peers with equal tables compute
-  equal graphs, and links are symmetric;
-- if the graph changes from round to round, a peer has links to its neighbours in all rounds of the
+- a graph depends only on the network id and the set of members, so peers with equal member tables
+  compute equal graphs, and links are symmetric;
+- if the graph changes from round to round, a peer has links to its partners in all rounds of the
   period.
 
 The topology `expander` is a union of hash rings (module `rings`): when a member joins or leaves, at

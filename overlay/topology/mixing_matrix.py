@@ -1,10 +1,7 @@
-"""Computes mixing weights, and measures how good a graph is for gossip averaging: its spectral gap,
-diameter and connectivity.
+"""Computes mixing weights, and measures a graph's spectral gap, diameter and connectivity.
 
-In a round of *mixing*, every peer replaces its *vector* (its model) by a weighted average with its
-neighbours in the graph. A *rule* computes the weights from the degrees (Metropolis, uniform), or
-reads them from the edges (explicit). The *disagreement* is the vectors' difference from their mean.
-A *period* is a series of rounds with different graphs, which then repeats.
+A rule computes the weights from the degrees (Metropolis, uniform), or reads them from the edges
+(explicit).
 
 Rules kept here:
 - row i of a mixing matrix W contains the weights with which i averages others, W @ X is one round,
@@ -15,8 +12,7 @@ Rules kept here:
 - the spectral gap is 1 − |λ₂|, where λ₂ has the second largest absolute value of all eigenvalues,
   also for matrices that are not symmetric. It is the convergence rate when a round is repeated, and
   equals 1 − ρ(W − J/n), with ρ the spectral radius and J all ones (Ying et al., "Exponential Graph
-  is Provably Efficient for Decentralized Deep Training", NeurIPS 2021, section 3);
-- `period_gap` measures a whole period of different rounds.
+  is Provably Efficient for Decentralized Deep Training", NeurIPS 2021, section 3).
 
 networkx, numpy and scipy are imported inside the functions, so that a daemon needs memory for them
 only if a user requests an analysis.

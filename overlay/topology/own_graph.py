@@ -1,8 +1,7 @@
-"""Calls and checks a user's function that defines with which peers each peer averages its model.
+"""Calls a user's function that defines a topology, and checks the graph that it returns.
 
-The function takes n, the number of peers. It names the peers by their *positions*, 0 to n − 1. It
-returns either a list of edges or a `Schedule`, which has a graph for each round. In a schedule, the
-*row* of a position maps its partners to their weights. `mixing_graph` is the caller.
+The function takes n, the number of peers. It returns either a list of edges between positions, or a
+`Schedule`.
 
 Every peer calls the function itself, so it must return the same graph on all machines. It runs in
 the daemon, which must not crash: every exception and every invalid result becomes a

@@ -12,8 +12,7 @@ Rules kept here:
   costs nothing here, and one set of rings serves for the graph of the members that train and for
   that of all members;
 - adding a peer costs O(log n) and a copy within a list; finding a neighbour costs O(log n) plus the
-  number of non-members in between;
-- `fork` shares the rings until one side changes them (ten thousand simulated peers share one copy).
+  number of non-members in between.
 """
 
 from __future__ import annotations
@@ -39,7 +38,8 @@ class Rings:
         self._shared = False  # whether a fork uses the same lists
 
     def fork(self) -> Rings:
-        """Return a copy. It shares its memory with the original until one of them changes."""
+        """Return a copy. It shares its memory with the original until one of them changes, so that
+        ten thousand simulated peers need only one."""
         copy = Rings(self._network_id, 0)
         copy._rings = self._rings
         copy._known = self._known

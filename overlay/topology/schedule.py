@@ -1,9 +1,6 @@
 """Defines `Schedule`, the data structure that says who averages with whom in each round.
 
-The peers are numbered by *positions*, 0 to n − 1. A position's *vector* is its model. A *row* holds
-one position's partners in one round, with their weights. A *link* is a network connection that two
-positions need. The *job's rule* is the training's setting for how to compute weights from degrees.
-The modules `graphs` and `base_k` build schedules, and `mixing_graph` uses them.
+Peers are numbered by positions, 0 to n − 1.
 
 Rules kept here:
 - a schedule is plain, immutable data; the caller maps positions to peers;
@@ -12,8 +9,6 @@ Rules kept here:
   (Metropolis or uniform);
 - a schedule repeats: round r uses `rounds[r % period]`, and there is always at least one round;
 - links are symmetric even if only one end sends its vector.
-
-networkx is imported only to create a graph.
 """
 
 from __future__ import annotations

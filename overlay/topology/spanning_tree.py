@@ -1,9 +1,6 @@
-"""Builds a schedule that gives all peers their exact average, using only the edges of a given
-graph.
+"""Builds a schedule that gives all peers their exact average, using only a given graph's edges.
 
-A *schedule* lists, for each round, which peers average their vectors (their models) and with which
-weights. The peers are numbered by *positions*, 0 to n − 1. `mixing_graph.exact` calls this for a
-graph that the user has defined.
+`mixing_graph.exact` needs this for a graph that the user has defined.
 
 A spanning tree collects the average. Starting at the leaves, each position gives the average of its
 subtree to its parent. Then the root's result travels back down the same edges. A position has at
