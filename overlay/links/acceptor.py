@@ -1,16 +1,7 @@
-"""Accepts incoming connections from other peers, and passes each to the handler for its websocket
-path.
+"""Accepts incoming connections, and passes each to the handler for its websocket path.
 
-There are four paths:
-- a *control link* is the lasting connection between two members, for all small messages;
-- a *data link* accompanies a control link, and transfers tensors;
-- on a *relay* connection, this peer forwards bytes between two other members that cannot dial each
-  other;
-- *enrolment* gives a new peer its certificate. Only an *issuer*, a member with the right to sign
-  certificates, can do that. Other members forward the new peer to an issuer.
-
-`links.step` reports an event to the *machine* (`overlay.machine`), which makes the overlay's
-decisions without I/O.
+There are four paths: for a control link, a data link, a call through this peer as a relay, and
+enrolment.
 
 Rules kept here:
 - until its handshake is complete, a connection has a deadline, and takes one of a limited number of
@@ -126,7 +117,7 @@ class Acceptor:
         ) as socket:
             if socket.path == ENROL_PATH:
                 assert self._registrar is not None
-                # Only ordinary members forward a new peer to an issuer of certificates. If issuers
+                # Only ordinary members forward a new peer to an issuer. If issuers
                 # forwarded too, a caller could go back and forth between two of them.
                 is_issuer = read_chain(self._links.machine.table.me.chain).role != "member"
                 forward = None if is_issuer else self._forwarder.serve
@@ -199,7 +190,7 @@ class Acceptor:
                 verified_id or peer, hello.record.name, oldest_version, hello.version
             )
             return refuse
-        # The member record in the hello must be the caller's own, with a valid certificate.
+        # The member entry in the hello must be the caller's own, with a valid certificate.
         if refuse := check_author(hello.record, verified_id, links.signer):
             return refuse
         if wait_s := links.penalty_s(peer):

@@ -1,24 +1,20 @@
 """Makes a new relay a member of a network, which is called *adoption*.
 
-A *relay* is a member that only forwards connections between members that cannot reach each other.
 Other peers join by dialling a member with a ticket. A relay cannot do that, because it may be
-unable to dial any member. So an *issuer*, a member that may issue certificates, dials the relay and
-brings it a certificate. Since protocol version 20:
+unable to dial any member. So an issuer dials the relay and brings it a certificate. Since protocol
+version 20:
 
 1. The relay makes a key, and shows a `RelayCode` to its operator. The code is encoded like a ticket
-(`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its own
-temporary authority.
+   (`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its
+   own temporary authority.
 2. The issuer connects without a certificate. It verifies no chain, but checks that the id of the
-server's key equals the id in the code. If the server already has a relay's certificate, the issuer
-continues at step 5. Otherwise it opens the websocket at ADOPT_PATH.
+   server's key equals the id in the code. If the server already has a relay's certificate, the
+   issuer continues at step 5. Otherwise it opens the websocket at ADOPT_PATH.
 3. The issuer sends `Adopt`, with the code's secret and a relay's certificate for the server's key.
 4. The relay checks and stores the certificate, and answers `Adopted`. Or it answers `Refused`, of
-the kind "unknown" (wrong secret), "used", "malformed" (bad certificate) or "storage".
+   the kind "unknown" (wrong secret), "used", "malformed" (bad certificate) or "storage".
 5. The relay listens again at the same port, now as a member, and the issuer opens a link to it. A
-member answers ADOPT_PATH with HTTP 404, so a code works only once.
-
-`adopt` is the issuer's side of these steps, and `Candidate` is the relay's side. A *ticket* is the
-secret text that admits an ordinary peer.
+   member answers ADOPT_PATH with HTTP 404, so a code works only once.
 """
 
 from __future__ import annotations
@@ -133,7 +129,7 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
     adopted the relay before.
     """
     reasons = []
-    # Try the code's addresses in turn, and collect why each has failed. A refusal by the relay
+    # Try the code's addresses in order, and collect why each has failed. A refusal by the relay
     # (Denied) ends the loop at once.
     for address in code.addresses:
         try:

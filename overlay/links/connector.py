@@ -1,10 +1,9 @@
 """Opens outgoing links: dials a peer's addresses, performs the handshake, and runs the link.
 
-The *machine* (`overlay.machine`) decides whom to dial, without any I/O. This module performs its
-`Dial` effects, and reports the results as events with `links.step`. A dial's *target* is a peer's
-id, or an address if the id is not known yet. In the handshake, this peer sends a `Hello`, and the
-other peer answers with a `Welcome` or a `Refuse`. A peer that has no network yet *adopts* the
-network of the peer that it dials.
+This module performs the machine's `Dial` effects, and reports the results as events. A dial's
+target is a peer's id, or an address if the id is not known yet. In the handshake, this peer sends a
+`Hello`, and the other peer answers with a `Welcome` or a `Refuse`. A peer that has no network yet
+adopts the network of the peer that it dials.
 """
 
 from __future__ import annotations

@@ -1,11 +1,9 @@
-"""Opens and runs the *data links*. Two neighbours have a *control link*, a websocket for small
-messages. Its data link is a second websocket, which transfers tensors, so that a large transfer
-does not delay heartbeats.
+"""Opens and runs the data links, which keep large transfers from delaying heartbeats.
 
 Rules kept here:
 - the peer that dialled the control link also dials the data link. It dials again after a loss,
-  until the control link ends. If neither peer trains (has a *learner*), the data link is dialled
-  only when the first transfer is requested;
+  until the control link ends. If neither peer has a learner, the data link is dialled only when the
+  first transfer is requested;
 - a protocol error on the data link ends the control link too. A lost data link only ends the
   transfers in progress;
 - a control link has at most one data link: a newer data link replaces the older.
@@ -43,8 +41,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("gossipd.overlay")
 
 RETRY_S = 0.5
-# A *punched* address is reached by hole punching through NAT routers, which may keep failing. So it
-# is dialled only this many times in a row. Other addresses are dialled without a limit.
+# Hole punching may keep failing, so a `punch://` address is dialled only this many times in a row.
+# Other addresses are dialled without a limit.
 PUNCHES = 4
 
 
@@ -58,8 +56,8 @@ class DataLinks:
         dial_timeout_s: float,
         resources: Resources,
     ) -> None:
-        """`links` are the control links. `provide(peer, want)` returns the data (a *blob*) that a
-        neighbour requests with the message `want`.
+        """`links` are the control links. `provide(peer, want)` returns the blob that a neighbour
+        requests.
         """
         self._links = links
         self._provide = provide

@@ -1,23 +1,20 @@
-"""Forwards a joining peer's connection to an issuer that the joining peer cannot dial.
+"""Forwards the connection of a joining peer, the *caller*, to an issuer that it cannot dial.
 
-The joining peer is the *holder* of a ticket. An *issuer* is a member that may issue certificates;
-the network's *founder* is an issuer too. This works since protocol version 20, on the websocket at
-ENROL_PATH of a member that is not an issuer:
+This works since protocol version 20, on the websocket at ENROL_PATH of a member that is no issuer:
 
-1. The member sends `Authority`, the network's root certificate, as always. The holder sends
-`Forward`, and then waits.
+1. The member sends `Authority`, as always. The caller sends `Forward`, and then waits.
 2. The member opens a connection to a live issuer, trying founders first, and starts no TLS on it.
-It dials the issuer directly or through another member, or it asks the issuer over their existing
-link to connect back, which is called a *ring* (`overlay.links.relays`).
+   It dials the issuer directly or through another member, or rings it over their existing link.
 3. The member answers `Refused` of the kind "away" if it reaches no issuer, or "busy" if a limit is
-reached. Otherwise it answers `Forwarded`. That is the last websocket frame and the last TLS record:
-no close frame and no close_notify follow. From then on, the member only copies bytes.
-4. On the same TCP connection, the holder starts TLS again, without a certificate. It checks that
-the server's certificate belongs to the ticket's network, and has the role founder or issuer. It
-then opens ENROL_PATH, and continues as if it had dialled the issuer (`overlay.enrolment.protocol`).
+   reached. Otherwise it answers `Forwarded`. That is the last websocket frame and the last TLS
+   record: no close frame and no close_notify follow. From then on, the member only copies bytes.
+4. On the same TCP connection, the caller starts TLS again, without a certificate. It checks that
+   the server's certificate belongs to the ticket's network, and has the role founder or issuer. It
+   then opens ENROL_PATH, and continues as if it had dialled the issuer
+   (`overlay.enrolment.protocol`).
 
 Rules kept here:
-- the holder (the *caller*) does not choose the target, so it can reach only issuers;
+- the caller does not choose the target, so it can reach only issuers;
 - callers are limited in number and rate, both in total and for each IP address. Each connection is
   limited in bytes and time. Callers do not use up the connections that a relay offers to members.
 """

@@ -1,11 +1,8 @@
 """Defines `Link`, the state of one live connection to a neighbour.
 
-A link has a *control* websocket for small messages, and an *outbox*, the queue of messages that
-wait to be sent on it. It may also have a *data link*, a second connection that transfers tensors.
-
 Rules kept here:
-- a sender never waits for a slow peer. Messages go into the outbox, which is bounded in messages
-  and in bytes, and a full outbox ends the link;
+- a sender never waits for a slow peer. Messages go into a queue, the *outbox*, which is bounded in
+  messages and in bytes. A full outbox ends the link;
 - cancelling the link's `scope` ends the link at once, whereas `close` sends the queued messages
   first.
 """

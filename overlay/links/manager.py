@@ -1,13 +1,7 @@
-"""Runs this peer's live links to its neighbours, after their handshakes: reads and checks their
-messages, and passes them on.
+"""Runs the links after their handshakes: reads and checks their messages, and passes them on.
 
-Messages about membership go to the *machine* (`overlay.machine`), which makes the overlay's
-decisions without I/O. *Notes*, the opaque messages about training, go to the *listener*, the
-program above the overlay. A *blob* is a large value, such as a model, which a neighbour fetches
-over a second connection, the *data link*.
-
-Every member can forward connections between two others (`LiveLinks.relay`). A *relay-only* member
-does nothing else; `is_relay` marks such a member.
+Messages about membership go to the machine. Notes go to the `Listener`, the program above the
+overlay.
 
 Rules kept here:
 - received messages are decoded, counted (`rate_limits`) and verified
@@ -15,8 +9,8 @@ Rules kept here:
 - malformed messages, forged signatures and too many messages end the link, and do no other harm.
   The peer is told the reason, and is refused for a while (`penalties`);
 - the link to a member ends when the member's certificate expires;
-- the listener is not told of a link to a relay-only member. That member's notes are dropped, and it
-  gets no data link.
+- the listener is not told of a link to a relay-only member (`is_relay`). That member's notes are
+  dropped, and it gets no data link.
 """
 
 from __future__ import annotations
@@ -115,7 +109,7 @@ class LiveLinks:
         self.transport = network
         self.network = RelayedNetwork(network, self._addresses, machine.table.my_id, self._ring)
         self.step = step
-        self.instance = secrets.token_bytes(16)  # identifies this run of the process
+        self.instance = secrets.token_bytes(16)  # changes when this process restarts
         self.adopting = 0  # handshakes in progress in which this peer may change its network
         self.meter = Meter()  # counts the bytes of all links
         self.relay = Relay(self.network, self.by_peer, self._may_call, resources)
@@ -165,9 +159,7 @@ class LiveLinks:
         return [way for way in dict.fromkeys(ways) if way != NOWHERE]
 
     def ways_to_issuers(self) -> list[str]:
-        """Return the addresses of the other live members that can issue certificates, founders
-        first.
-        """
+        """Return the addresses of the other live issuers, founders first."""
         table = self.machine.table
         cached_version, issuers = self._issuers
         # The list is cached, because strangers can trigger this call, and reading all certificates
@@ -296,8 +288,8 @@ class LiveLinks:
         # wait for a data link, so it gets one, on which its requests are declined.
         if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
             return False
-        # `learner` says whether a member can train. One such end is enough, because the peer that
-        # submitted a job serves its pretrained model even if it does not train.
+        # `learner` says whether a member can train. One such end is enough, because a job's leader
+        # serves the job's base even if it does not train.
         return entry.learner or me.learner
 
     async def watch_certificates(self) -> None:

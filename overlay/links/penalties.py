@@ -4,12 +4,9 @@ Rules kept here:
 - the first violation costs one second. Each further violation costs twice the previous penalty, up
   to five minutes. Violations during a penalty do not extend it;
 - a penalty is forgotten ten minutes after its end;
-- the table is bounded; when it is full, the penalty that ends first is removed.
-
-A penalty is stored under a *key*: a peer's id, or the IP address of a client that has no id. A
-member's IP address is never a key, because a whole organisation may share that address.
-
-Pure: time is an argument.
+- the table is bounded; when it is full, the penalty that ends first is removed;
+- a penalty's key is a peer's id, or the IP address of a client that has no id. A member's IP
+  address is never a key, because a whole organisation may share that address.
 """
 
 from __future__ import annotations
@@ -50,7 +47,7 @@ class Penalties:
         self._penalties: dict[str, _Penalty] = {}
 
     def punish(self, key: str, now: float) -> float:
-        """Record that `key` has exceeded a limit. Returns for how many seconds from now it is
+        """Note that `key` has exceeded a limit. Returns for how many seconds from now it is
         refused.
         """
         before = self._penalties.get(key)

@@ -6,13 +6,6 @@ Rules kept here:
 - a peer that sends ten thousand messages per second exceeds a limit within half a second;
 - messages are counted per peer, not per link: reconnecting does not refill the buckets.
 
-`overlay.wire.messages` defines the messages. In the comments below, a *profile* is a set of time
-constants, a *flush* sends the collected news about members, and a *page* is one message of such
-news or of the member table. A *stray* message belongs to a transfer that has already ended. A
-`Ring` is a relay's request to accept a connection, named after a telephone's ring.
-
-Pure: time is an argument.
-
 Source: the token bucket of RFC 2697, section 3, with one colour.
 """
 
@@ -53,26 +46,27 @@ class Allowance:
     burst: float
 
 
-# A link survives at most silence_longest_s without a message, which is 8.5 s with the profile
-# `wan`. A process that was stopped for that time then receives all its messages at once.
+# A link survives at most silence_longest_s without a message, which is 8.5 s with the profile `wan`
+# of `overlay.timing`. A process that was stopped for that time then receives all its messages at
+# once.
 BACKLOG_S = 10
 # The most rounds per second of an honest peer: 40 were measured with tiny models (14,500 in 6
 # minutes), and a round between two processes takes 5 ms even without any computation.
 MAX_ROUNDS_PER_S = 200
 # A round has 2 notes (Announce, Paired) and 2 requests for data (the partner's model, and the
 # outstanding step of a pairwise exchange). 2.5 is a safety factor. Each request that is declined or
-# cancelled can leave one stray message.
+# cancelled can leave one stray message, which arrives after its transfer has ended.
 ROUND_ALLOWANCE = Allowance(rate=2.5 * 2 * MAX_ROUNDS_PER_S, burst=2 * MAX_ROUNDS_PER_S * BACKLOG_S)
 
 DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
     {
-        # Honest: 1 or 2 per second, and one more per flush (20 per second) during a suspicion. The
+        # Honest: 1 or 2 per second, and up to 20 more per second during a suspicion. The
         # rate is twice that.
         Heartbeat: Allowance(rate=50, burst=22 * BACKLOG_S),
-        # Honest: 20 flushes per second, with up to 4 pages on average. The rate is more than twice
-        # that. The burst is 1.5 times the sum of two worst cases. If half of 10,000 peers die, each
-        # with a dozen accusations and two changes of state, that is 550 pages. If all of them
-        # change their entries, of the largest size, that is 710 pages.
+        # Honest: 20 batches per second, with up to 4 messages on average. The rate is more than
+        # twice that. The burst is 1.5 times the sum of two worst cases. If half of 10,000 peers
+        # die, each with a dozen accusations and two changes of state, that is 550 messages. If all
+        # of them change their entries, of the largest size, that is 710 messages.
         News: Allowance(rate=200, burst=2000),
         # Honest: one per round trip (0.1 s). The rate is only twice that, because the answer may be
         # this peer's whole table.
@@ -83,8 +77,8 @@ DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
         SyncPage: Allowance(rate=400, burst=4000),
         # Honest: one per minute and link, and a peer may reconnect a few times per second.
         Clock: Allowance(rate=20, burst=20 * BACKLOG_S),
-        # A ring asks this peer to accept a relayed connection. Each neighbour behind a relay needs
-        # two connections, and failed dials are repeated with growing pauses.
+        # Each neighbour behind a relay needs two connections, and failed dials are repeated with
+        # growing pauses.
         Ring: Allowance(rate=5, burst=100),
         CALL: Allowance(rate=2, burst=50),  # one member's requests to this peer as a relay
         # A ring for hole punching, after which this peer dials an address that the neighbour names,

@@ -1,10 +1,10 @@
 """Connections between members that cannot dial each other: a third member passes on the bytes.
 
-Theory of operation. A *caller* wants a connection to a *target*. It dials a *relay*, a member that
-has a link to the target, and names the target (message `Call`). The relay tells the target over
-their existing link (`Ring`). The target dials the relay (`Pick`), and the relay joins the two
-connections. From then on, the relay only copies bytes. The caller and the target start TLS with
-each other, and open a link as on any other connection.
+Theory of operation. A *caller* wants a connection to a *target*. It dials a relay that has a link
+to the target, and names the target (message `Call`). The relay tells the target over their existing
+link (`Ring`). The target dials the relay (`Pick`), and the relay joins the two connections. From
+then on, the relay only copies bytes. The caller and the target start TLS with each other, and open
+a link as on any other connection.
 
 The names are those of a telephone call:
 
@@ -19,7 +19,7 @@ A member can also be its own relay (`relay://ITSELF/TARGET`), to get a further c
 neighbour that it cannot dial. It sends the Ring itself. After the Pick, it acts as the TLS client
 on the connection that the target has opened. The target sees no difference.
 
-A relay can also arrange a direct connection by *hole punching*. It tells each peer from which
+A relay can also arrange a direct connection by hole punching. It tells each peer from which
 address and port the other peer dials, and the two then dial each other at the same time
 (`overlay.transport.punching`).
 
@@ -374,7 +374,7 @@ class Relay:
         """
         if target not in self._links:
             raise OSError(f"no link to {short(target)}")
-        # `count` counts one event, and returns a text if that exceeds the rate limit.
+        # `count` returns a text if the rate limit is exceeded.
         if self._rates.of(target).count(Ring, 1, trio.current_time()):
             raise OSError(f"too many calls to {short(target)}")
         waiting = _Waiting(target)
