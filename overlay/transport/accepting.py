@@ -1,5 +1,4 @@
-"""Listens for TCP connections and serves each in its own task. All servers of gossipd use this
-module.
+"""Listens for TCP connections and serves each in its own task, for all servers of gossipd.
 
 Rules kept here:
 - an error of one connection ends only that connection, whether it occurs in `accept`, in the

@@ -1,9 +1,7 @@
-"""A fast websocket for large messages, such as models: threads send them straight from memory, and
-receive them straight into memory.
+"""A fast websocket for data links, whose threads send from memory and receive into memory.
 
-It carries a *data link*, the connection on which two neighbours transfer *blobs* (large data). To
-*place* a message is to receive it into memory that the caller has named, instead of returning it as
-bytes. An *end* (module `nonblocking`) is the non-blocking TCP or TLS connection below.
+To *place* a message is to receive it into memory that the caller has named, instead of returning it
+as bytes.
 
 trio-websocket makes the connection and then hands it over (`WebSocket.release`). We do not use that
 library further, because it passes every byte through the event loop several times. Links without
@@ -123,8 +121,7 @@ class DataSocket:
         # `bytes_received` at that time.
         self._progress_reported_bytes = 0
         self._idle_frames = 0  # the pings and pongs since the last message
-        # A *turn* is the time since `receive` has last let other tasks run. These are the number of
-        # its calls in this turn, and the turn's beginning.
+        # The number of calls of `receive` since it last let other tasks run, and when that was.
         self._calls_in_burst = 0
         self._burst_began = 0.0
         self._unsent: deque[memoryview] = deque()  # framed bytes that wait to be written
@@ -158,7 +155,7 @@ class DataSocket:
         Returns None if a message was placed instead, if a slow message has made progress, or if a
         ping has come. Raises ConnectionLost, and WireError for invalid frames.
         """
-        # Yielding to the scheduler for every small message is slow, so do it only once per turn.
+        # Yielding to the scheduler for every small message is slow, so do it only once a burst.
         self._calls_in_burst += 1
         is_late = self._end.has_socket and time.perf_counter() > self._burst_began + BURST_S
         if self._calls_in_burst < MESSAGES_A_BURST and not is_late:
@@ -182,7 +179,7 @@ class DataSocket:
         return self._received.popleft()
 
     async def _let_others_run(self, state: State) -> None:
-        """Wait until reading can go on after it has stopped with `state`, and begin a new turn."""
+        """Wait until reading can go on after it has stopped with `state`, and begin a new burst."""
         if state is State.WAITING:
             await self._end.readable()
         elif state is State.LIMITED:

@@ -1,9 +1,8 @@
-"""Protects a websocket against floods of frames that complete no message: pings, pongs and empty
-fragments. This module calls them *idle* frames. `websocket.WatchedStream` shows it all received
-bytes.
+"""Protects a websocket against floods of *idle* frames, which complete no message.
 
-Such a frame costs the sender six bytes, and the receiver twenty microseconds and memory in the
-websocket library. So they are counted before the library parses them.
+These are pings, pongs and empty fragments. Such a frame costs the sender six bytes, and the
+receiver twenty microseconds and memory in the websocket library. So `websocket.WatchedStream` has
+them counted here before the library parses them.
 
 Rules kept here:
 - counted are control frames, and all fragments of a message except the last. Each complete message

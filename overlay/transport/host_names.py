@@ -1,6 +1,4 @@
-"""Converts host names to the form in which they are sent to an HTTP proxy and in the TLS
-ClientHello.
-"""
+"""Converts host names to the form in which an HTTP proxy and the TLS ClientHello get them."""
 
 from __future__ import annotations
 

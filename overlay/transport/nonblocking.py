@@ -1,7 +1,4 @@
-"""Non-blocking wrappers of TCP and TLS connections, which both Trio tasks and threads can use.
-
-Such a wrapper is called an *end*. `data_socket` uses ends for *data links*, the connections on
-which neighbours transfer models. A *record* is TLS's unit of encrypted data.
+"""Non-blocking wrappers (*ends*) of TCP and TLS connections, for both Trio tasks and threads.
 
 Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread
@@ -9,7 +6,7 @@ Rules kept here:
 - one task or thread reads and another one writes. Both use the TLS state, which a lock protects for
   at most RECEIVE_BYTES at a time. If one task did both directions, heartbeats would be late;
 - OpenSSL reads from a buffer and never from the socket. With a socket, one call would not return
-  for as long as records without data arrive (see `tls_stream`). Python 3.11 has no kernel TLS;
+  for as long as TLS records without data arrive (see `tls_stream`). Python 3.11 has no kernel TLS;
 - a task that waits for data notices a dead connection after LOST_S: a data link has no heartbeats,
   and TCP's own timeout is about 15 minutes. TCP_USER_TIMEOUT (RFC 5482) would also end live ones:
   Linux counts the time in which the other side takes no data because it limits its bandwidth.
@@ -225,8 +222,8 @@ class TlsEnd:
         self._inner.close()
 
     def _decrypt(self, memory: memoryview) -> int | None:
-        """Decrypt received records into `memory`. Returns the number of bytes, None if more input
-        is needed, and 0 at the end of the connection.
+        """Decrypt received TLS records into `memory`. Returns the number of bytes, None if more
+        input is needed, and 0 at the end of the connection.
         """
         count = 0
         size = len(memory)
@@ -245,7 +242,7 @@ class TlsEnd:
 
     def _flush(self, min_bytes: int) -> bool:
         """Send the encrypted data if at least `min_bytes` are waiting. A smaller rest is sent
-        later, together with the next record. Returns whether the connection accepts more.
+        later, together with the next TLS record. Returns whether the connection accepts more.
         """
         while True:
             while self._unsent:
@@ -312,4 +309,4 @@ class StreamEnd:
         return None
 
     def close(self) -> None:
-        pass  # the owner of the stream closes it
+        pass  # the code that has opened the stream closes it

@@ -1,12 +1,8 @@
-"""Opens connections through an HTTP proxy (CONNECT: RFC 9110, section 9.3.6), for peers whose
-firewall allows no direct connections. `open_stream` is the entry point.
+"""Opens connections through an HTTP proxy, for peers whose firewall allows no direct connections.
 
 The usual variables name the proxy: HTTPS_PROXY or ALL_PROXY, with exceptions in NO_PROXY: domains,
-addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes: TLS runs between the two
-peers.
-
-The calls go from `open_stream` (tries a direct connection first) to `connect_through` (holds back
-a refused password), to `_tunnel` (connects to the proxy), and to `_ask` (sends the request).
+addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes (CONNECT: RFC 9110, section
+9.3.6), so TLS runs between the two peers. Start reading at `open_stream`.
 
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
@@ -45,7 +41,7 @@ DIRECT_S = 1.0
 REFUSED_S = 3600.0
 FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
 PORTS = {"http": 80, "https": 443}  # the default port for each scheme of a proxy's URL
-# The texts below are remedies: they tell the user what to do. REMEDIES is by HTTP status code.
+# The texts below are remedies. REMEDIES is by HTTP status code.
 FORM = "set HTTPS_PROXY=http://USER:PASSWORD@HOST:PORT, with special characters as in URLs"
 NO_TLS = "write http:// if it has no TLS, or name its certificate authority in SSL_CERT_FILE"
 REMEDIES = {

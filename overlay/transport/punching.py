@@ -1,13 +1,13 @@
 """TCP hole punching: two peers behind NAT routers connect by dialling each other at the same time.
 
 Each router lets the other peer's packets in, because they look like answers to its own peer's
-packets. Each peer must know the other's port as seen from outside. They learn it from a third
-member (the *member in between*) to which both are connected, and dial from the ports of those
-connections. Most routers use one outside port for all connections from one socket address. With
-routers that choose a random port for each connection, hole punching never succeeds.
+packets. Each peer must know the other's port as seen from outside. They learn it from a relay to
+which both are connected, and dial from the ports of those connections. Most routers use one outside
+port for all connections from one socket address. With routers that choose a random port for each
+connection, hole punching never succeeds.
 
 An attempt also fails if the kernel has given the same port to a connection with another target.
-The callers try again, each time over a new connection to the member in between.
+The callers try again, each time over a new connection to the relay.
 
 Sources: RFC 5128, section 3.4 (hole punching); RFC 9293, section 3.5 (simultaneous open).
 """
@@ -31,7 +31,7 @@ AGAIN_S = 0.02  # the pause after a router's refusal; it doubles each time
 
 async def punch(local: Endpoint, remote: Endpoint) -> trio.SocketStream:
     """Connect to `remote` while the other peer dials us. `local` is the address and port of our
-    connection to the member in between. Raises OSError.
+    connection to the relay. Raises OSError.
     """
     family = socket.AF_INET6 if ":" in remote[0] else socket.AF_INET
     error: OSError = OSError("no answer")

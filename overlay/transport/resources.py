@@ -1,8 +1,4 @@
-"""The resources that all data links of a peer share: bandwidth limits, threads and memory.
-
-A *data link* is a connection on which two neighbours transfer models. The peer's owner sets the
-limits for bandwidth.
-"""
+"""What all data links of a peer share: the owner's bandwidth limits, threads and memory."""
 
 from __future__ import annotations
 

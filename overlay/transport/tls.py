@@ -1,15 +1,13 @@
 """Secures the connections between peers with mutual TLS 1.3 (RFC 8446), using Python's `ssl`.
 
-Each network has its own certificate *authority*, and each member has a certificate from it. A *peer
-id* is derived from the key in that certificate. *Enrolment* is how a new peer gets its certificate.
-
 Rules kept here:
-- both ends verify the other's certificate against the network's authority; the caller of `connect`
-  compares peer ids instead of host names;
+- both ends verify the other's certificate against the network's authority. The caller of `connect`
+  compares peer ids, which are derived from the certificates' keys, instead of host names;
 - a client that dials a host name sends it in its greeting (SNI), so that a load balancer can choose
   the server by it. The server ignores it. A connection through another member has no name;
-- a client may connect without a certificate: it then has no peer id and can only use enrolment. An
-  expired certificate, or one of another authority, ends the connection;
+- a client may connect without a certificate: it then has no peer id, and can only apply for a
+  certificate (`overlay.enrolment`). An expired certificate, or one of another authority, ends the
+  connection;
 - sessions are never resumed: every connection verifies the certificates again.
 """
 

@@ -1,8 +1,4 @@
-"""Counts the bytes that a peer sends and receives, including websocket frames and handshakes.
-
-Two neighbours have two websockets: the *control* link for heartbeats and membership, and the *data*
-link for models.
-"""
+"""Counts the bytes that a peer sends and receives, including websocket frames and handshakes."""
 
 from __future__ import annotations
 

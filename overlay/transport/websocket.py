@@ -1,8 +1,7 @@
 """Opens the connections between peers: plain TCP connections, and websockets over any Trio stream.
 
 The websockets come from the library trio-websocket. This module adds time limits, size limits and
-uniform errors. To *dial* is to open a connection. The module `tls` adds encryption and
-certificates.
+uniform errors. The module `tls` adds encryption and certificates.
 
 Rules kept here:
 - a connection is open inside an `async with`; leaving the block always closes the socket;
