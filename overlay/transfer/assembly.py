@@ -1,10 +1,8 @@
-"""Assembles a received *blob* (large data, such as a model) from its chunks, and encodes chunks.
+"""Assembles a received blob from its chunks, and encodes chunks.
 
-The sender first describes the blob in an `Offer` (size and digest). Then it sends the blob in
-*chunks* of CHUNK_BYTES, each a message with an offset and a checksum. `data_link` uses this module.
-
-A chunk is an ordinary msgpack message. But its data are received directly into the blob's memory,
-and sent from memory, without a copy. So this module reads and writes the chunk's header by hand.
+A chunk is an ordinary msgpack message with an offset, a checksum and up to CHUNK_BYTES of data. But
+its data are received directly into the blob's memory, and sent from memory, without a copy. So this
+module reads and writes the chunk's header by hand.
 """
 
 from __future__ import annotations

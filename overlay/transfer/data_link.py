@@ -1,17 +1,9 @@
-"""Transfers *blobs* (large data, such as models) between two neighbouring peers, over one
-websocket.
-
-This websocket is the *data link*. A blob is named by a *scope* (such as a job), a *stream* (a
-series of blobs within the scope) and a *version* (its number in the stream). Its *layout* is a text
-that identifies the structure of the data. A *fetch* is the download of one blob, and an *upload* is
-the other end's answer to it. Want, Offer, Decline, Chunk, Accept, Again and Finish are messages. A
-fetch's *assembly* is the memory in which its chunks are put together.
+"""Runs the fetches and uploads of one data link. Both ends may fetch and upload at the same time.
 
 The receiver sends a Want, and gets an Offer and the Chunks. It compares the Offer with its own
 layout before it allocates memory, and ends a transfer that it does not want with Finish. A Want may
 be sent `ahead`, before its blob exists; the blob is then sent as soon as it exists. After a lost
-link, a transfer continues where it was interrupted if the blob has the same digest. Both ends of a
-link may fetch and upload at the same time.
+link, a transfer continues where it was interrupted if the blob has the same digest.
 
 A usual transfer, with TLS:
 
@@ -85,7 +77,7 @@ class Blob:
     version: int
     # Identifies the structure of the data; the receiver compares it with its own.
     layout: str
-    # The number of training samples behind the data.
+    # The number of training records behind the data.
     weight: int
     data: bytes | bytearray | memoryview
     # Random bytes. They stand in for the digest on links that need no checksums.

@@ -1,11 +1,8 @@
-"""The state of one *fetch*: the download of a *blob* (large data, such as a model) from a
-neighbour.
+"""The state of one fetch, which `data_link` updates as the sender's messages arrive.
 
 The receiver sends a `Want`. The sender answers with a `Decline`, or with an `Offer` (size and
-digest) and then the blob in `Chunk`s, which an `Assembly` collects. The connection is a *data
-link*; the module `data_link` calls the methods here as the messages arrive.
-
-The link's reader task does the work, so the task that has asked for the blob wakes only once.
+digest) and then the blob in `Chunk`s. The link's reader task does the work, so the task that has
+asked for the blob wakes only once.
 """
 
 from __future__ import annotations
@@ -42,7 +39,6 @@ class Fetch:
     `stalls`.
     """
 
-    # The request.
     want: Want
     # Raises FetchFailed for an offer that does not fit.
     check: Callable[[Offer], None]

@@ -1,14 +1,12 @@
-"""The sending side of a *data link*, the websocket on which two neighbours transfer models.
+"""The sending side of a data link: its uploads, and the one task that writes all its messages.
 
-A *blob* is large data, such as a model. The other end requests it with a `Want`. An *upload* is the
-answer: a `Decline`, or an `Offer` followed by the blob in chunks. The receiver may send `Accept`
-(start sending, in older protocol versions), `Again` (repeat a damaged chunk) and `Finish`. A
-*fetch* is a download by this end. One task, `Sender.run`, writes all messages of the link;
-`data_link` starts it.
+An upload answers a `Want` with a `Decline`, or with an `Offer` followed by the blob in chunks. The
+receiver may send `Accept` (start sending, in older protocol versions), `Again` (repeat a damaged
+chunk) and `Finish`.
 
 Rules kept here:
-- only this task waits for the connection, so the link's reader never does;
-- the messages of this end's fetches go first, in their order. The uploads take turns;
+- only the task `Sender.run` waits for the connection, so the link's reader never does;
+- the messages of this end's fetches go first, in their order. The uploads are served round-robin;
 - an upload makes its next message when the connection can take it, so nothing piles up for a
   receiver that does not read;
 - a link that accepts no bytes for BLOCKED_S ends.
@@ -147,10 +145,10 @@ class Sender:
         self.wake()
 
     def add(self, upload: Upload) -> None:
-        """Give an upload turns until it has sent all its messages."""
+        """Keep an upload in the rotation until it has sent all its messages."""
         if upload.stays:
             # `data_link` gives such an upload a deadline whenever it has sent everything. Lift that
-            # deadline: an upload that waits for its turn has not stalled.
+            # deadline: an upload that waits behind others has not stalled.
             upload.scope.deadline = math.inf
         self._rotation[upload] = None
         self.wake()
