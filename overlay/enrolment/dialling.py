@@ -1,15 +1,9 @@
-"""Connects a peer that wants to join a network to one of its members, and verifies that member
-before any secret is sent.
+"""Connects a ticket's holder to a member, and verifies that member before any secret is sent.
 
-The joining peer is the *holder* of a *ticket*, which has the network's id, some members' addresses
-and a secret. The network's id is the fingerprint of its certificate *authority*. An *issuer* is a
-member that may issue certificates; the *founder* is an issuer too. A *relay* is a member that only
-forwards connections.
-
-The member first sends the authority's certificate. The holder compares it with the id in its
-ticket, and closes the connection. The holder then opens a second connection, and verifies the
-member with this authority. If the member is an issuer, the holder sends the ticket's secret on that
-connection. Any other member is asked to forward the connection to an issuer
+The member first sends the authority's certificate. The holder compares its fingerprint with the
+network's id in the ticket, and closes the connection. The holder then opens a second connection,
+and verifies the member with this authority. If the member is an issuer, the holder sends the
+ticket's secret on that connection. Any other member is asked to forward the connection to an issuer
 (`overlay.links.forwarding`), and cannot read the secret.
 
 Members before protocol version 20 hang up at that request. The holder then connects a third time,

@@ -1,11 +1,4 @@
-"""The messages by which a new peer exchanges its ticket for a certificate, and the errors of that
-exchange. `overlay.enrolment.protocol` describes their order.
-
-A *ticket* is the secret that admits a peer to a network. An *issuer* is a member that makes tickets
-and certificates. The *authority* is the network's root certificate. A *chain* is a member's
-certificate, followed by its issuer's certificate if an issuer made it. Before it joins, a ticket's
-holder can ask for a *preview* of the network's training job.
-"""
+"""The messages and errors of enrolment. The module `protocol` describes their order."""
 
 from __future__ import annotations
 

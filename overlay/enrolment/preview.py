@@ -1,9 +1,7 @@
-"""Shows a network's training job to a peer that has not joined yet, so that its user can check the
-data first. That peer is the *holder* of a *ticket*, the secret that admits it to the network. An
-*issuer* is a member that makes tickets.
+"""Shows a network's job to a ticket's holder before it joins, so that its owner can check the data.
 
 The holder sends `Ask`. The member answers `Accepted` as soon as it knows that the ticket is valid,
-then `Shown`, and then the job in parts. A member that did not make the ticket asks the issuers, as
+then `Shown`, and then the job in chunks. A member that did not make the ticket asks the issuers, as
 it does for a peer that joins. The overlay treats the job as opaque bytes.
 
 Rules kept here:

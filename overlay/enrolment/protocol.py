@@ -1,13 +1,8 @@
 """The enrolment protocol: exchanges a ticket for a certificate, and renews certificates.
 
-A *ticket* has a secret that admits one peer to the network. An *issuer* is a member that may issue
-certificates, and a *relay* is a member that only forwards connections. A *chain* is a member's
-certificate, followed by its issuer's certificate. The *authority* is the network's root
-certificate.
-
 The protocol uses a websocket with its own request path. The new peer verifies the member
-(`overlay.enrolment.dialling`), and sends the ticket's secret with a certificate signing request.
-The answer is the new peer's certificate.
+(`dialling`), and sends the ticket's secret with a certificate signing request. The answer is the
+new peer's certificate.
 
 Rules kept here:
 - the new peer sends the secret only to a verified member of the ticket's network, and never to a

@@ -1,16 +1,14 @@
-"""Tickets: one line of text with which a new peer can join a network.
+"""Writes a ticket as one line of text, and finds it again in a text such as a mail.
 
-A ticket contains the network's id, the addresses of its *issuer* (the member that made the ticket),
-a secret that only the issuer accepts, and an expiry time. The network's id is the fingerprint of
-its certificate authority. Anyone who has the ticket can join, so it must be handled like a
-password. A four-byte checksum detects copying errors.
+Anyone who has the ticket can join, so it must be handled like a password. Only the issuer that made
+it accepts its secret.
 
 The text is PREFIX, followed by URL-safe Base64 without padding. The encoded bytes are a msgpack
-array, and the first four bytes of SHA-256("gossipd ticket" + array).
+array, and a checksum against copying errors: the first four bytes of
+SHA-256("gossipd ticket" + array).
 
-If the addresses include a *relay*, a member that only forwards connections, the array has `true` as
-a further element. That makes the ticket unreadable for releases before protocol version 20, which
-would send the secret to the relay.
+If the addresses include a relay, the array has `true` as a further element. That makes the ticket
+unreadable for releases before protocol version 20, which would send the secret to the relay.
 """
 
 from __future__ import annotations
@@ -41,7 +39,7 @@ _BETWEEN = re.compile("[\\s\u00ad\u200b-\u200d\ufeff]+")
 class Ticket(Packed, frozen=True, tag="1"):
     """The contents of a ticket. `repr` hides the secret.
 
-    - `network`: the id of the network's certificate authority;
+    - `network`: the network's id, which is the fingerprint of its authority;
     - `addresses`: where to dial the network;
     - `secret`: the bytes that the issuer checks;
     - `expires_at`: the end of the ticket's validity, in Unix seconds;
