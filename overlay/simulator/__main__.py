@@ -1,7 +1,4 @@
-"""`python -m overlay.simulator`: simulates an overlay of thousands of peers.
-
-The *overlay* is the daemons' layer for membership and failure detection. A *scenario* is a pattern
-of failures. This module parses the command line, runs one scenario and prints its report:
+"""`python -m overlay.simulator`: runs one scenario on thousands of peers, and prints its report.
 
     python -m overlay.simulator --peers 1000 --scenario kill --fraction 0.5 --seed 1 --json
 

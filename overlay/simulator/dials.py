@@ -1,11 +1,8 @@
-"""Simulates how peers open links in the overlay's simulator: dials, directly or through a relaying
-peer, and handshakes.
+"""Simulates how peers open links: direct and relayed dials, and handshakes.
 
 The decisions come from the same code as in the real overlay. `overlay.machine.reach` says which
-addresses a dial tries, and `overlay.machine.handshake` says which peers get a link. In the
-handshake, the dialling peer sends a *hello*, and the other peer answers with a *welcome* or a
-refusal. A *hidden* peer cannot be dialled, as if it were behind a router. Hole punching always
-fails, as with routers that use random ports.
+addresses a dial tries, and `overlay.machine.handshake` says which peers get a link. Hole punching
+always fails, as with routers that use random ports.
 
 In the methods, `peer` dials and `other` is dialled. `network.later(delay_s, f, *args)` schedules a
 call. With `peer.do` before `f`, the call is made by that peer's process: it waits while the

@@ -1,16 +1,9 @@
-"""Simulates random series of failures, and checks that the overlay heals after each series.
+"""Simulates random series of failures (*histories*), and checks that the overlay heals after each.
 
-The *overlay* is the network of daemons: its members keep links to a few neighbours and detect
-failures, as in SWIM. A *history* is one random series of failures. Each member has a *table* of all
-members that it knows. The table holds a *record* for each: its id, addresses and *incarnation* (a
-counter that the member raises when it restarts). A new member joins with a *ticket*, an invitation
-that contains the address of a running member. A *relay* only passes on the traffic of members that
-cannot be dialled. `live_through` is the entry point.
-
-The random seed determines a network of 2 to 200 members, some of which cannot be dialled or are
-relays. It also determines a series of events: crashes, cut connections, long outages, restarts,
-restores from a backup, changes of address, and short-lived members. The events overlap: the time
-between two events is random, and often too short for the network to heal.
+Start reading at `live_through`. The random seed determines a network of 2 to 200 members, some of
+which are hidden or are relays. It also determines a series of events: crashes, cut connections,
+long outages, restarts, restores from a backup, changes of address, and short-lived members. The
+events overlap: the time between two events is random, and often too short for the network to heal.
 
 The invariant (docs/operation/failure-detection.md): when the history has ended, two running members
 belong together if one knows an address at which the other answers. Each such group becomes one
@@ -75,7 +68,7 @@ class Outcome:
 
 @dataclass(frozen=True, slots=True)
 class Backup:
-    """A member's state at one time, and the records that it had learnt by then."""
+    """A member's state at one time, and the entries that it had learnt by then."""
 
     incarnation: int
     stored: Stored
@@ -140,7 +133,7 @@ class History:
             conditions=Conditions(parse_latency("lan")),
             network_id=make_entry(seed, -1).peer_id,
         )
-        # The share of members that are hidden, which means that others cannot dial them.
+        # The fraction of members that are hidden.
         self._hidden_share = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
@@ -149,7 +142,7 @@ class History:
         # Whether members keep their tickets' addresses as seeds, which they dial again later.
         # Otherwise they dial such an address only once, to join.
         self._has_seeds = rng.random() < 0.5
-        # For each member, the newest record that it has seen of every other member.
+        # For each member, the newest entry that it has seen of every other member.
         self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
         for _ in range(self.size):
@@ -338,7 +331,7 @@ class History:
             self._backups.setdefault(number, Backup(table.me.incarnation, stored, learnt))
 
     def _note_entries(self) -> None:
-        """Add the records in each member's table to the history's list of what it has learnt."""
+        """Add the entries in each member's table to the history's list of what it has learnt."""
         for number, peer in self.network.peers.items():
             if peer.running or number < self.size:  # short-lived members do not start again
                 learnt = self._learnt.setdefault(number, {})
@@ -371,7 +364,7 @@ def _describe_violation(group: list[SimulatedPeer]) -> str:
         live = set(table.live_ids())
         if live != ids:
             return f"{peer.number} lacks {len(ids - live)} and counts {len(live - ids)} too many"
-        # A table has a "fate" for each member that is not alive. A live fate is a suspicion.
+        # A live fate is a suspicion.
         if any(fate.is_live for fate in table.fates.values()):
             return f"{peer.number} suspects a member"
     return "" if nx.is_connected(links_between(group)) else "the links are not connected"
@@ -379,7 +372,7 @@ def _describe_violation(group: list[SimulatedPeer]) -> str:
 
 @functools.cache
 def _relay_chain() -> Chain:
-    """A certificate that marks its owner as a relay. Simulated peers do not check whose it is."""
+    """A certificate that marks a member as a relay. Simulated peers do not check whose it is."""
     key = new_key()
     authority = found_authority(key)
     return certify(

@@ -1,19 +1,11 @@
 """Simulates a network of daemons in one process: their links, their dials and their failures.
 
-Each simulated peer runs the real `OverlayMachine`, the state machine for membership and failure
-detection. A *machine* does no I/O: it takes an *event* (a message has arrived, a timer has fired)
-and returns *effects* (send, dial, report). This module carries out the effects. A machine's *table*
-lists the members that it knows, with one *record* (id, addresses, incarnation) for each. A *relay*
-is a peer that passes on a connection between two peers that cannot dial each other. The methods
-that cause failures name a peer by its *number*, which the caller chooses in `start`.
+This module is the driver of each peer's real `OverlayMachine`. `connections` delivers the messages,
+`dials` opens the links, and the base class `Timeline` is the simulated clock.
 
-The module `connections` delivers the messages. The base class `Timeline` is the simulated clock:
-`now` is its time, `later(delay_s, action, *arguments)` schedules a call, and `run_for` runs the
-calls that are due.
-
-As in the real overlay, a newer link between two peers replaces an older one (the module `dials`
-opens links). When a process is killed, its kernel resets its links and refuses dials. When a
-process is stopped (SIGSTOP), its kernel keeps the links open.
+As in the real overlay, a newer link between two peers replaces an older one. When a process is
+killed, its kernel resets its links and refuses dials. When a process is stopped, its kernel keeps
+the links open.
 
 All random numbers come from the seed, and nothing depends on the order of a set, so the same seed
 always gives the same events.
@@ -112,7 +104,7 @@ class SimulatedNetwork(Timeline):
         """Start a process, which joins the network by dialling the addresses `seeds`.
 
         `has_network` says whether the peer knows the network's id already. `stored` is what the
-        peer has kept from an earlier run.
+        peer has kept from before a restart.
         """
         peer = self._create(number, entry, self.network_id if has_network else "", None, None)
         if stored is not None:
@@ -124,8 +116,8 @@ class SimulatedNetwork(Timeline):
         """Start these peers in a steady state: all tables are equal, and all links open within one
         heartbeat interval.
 
-        The table and the *rings*, the circular orders of all peers that determine their neighbours,
-        are built only once. Each peer gets a *fork*, a copy that shares memory until it changes.
+        The table and the hash rings are built only once. Each peer gets a copy that shares memory
+        until it changes (`fork`).
         """
         table = Membership(entries[0])
         for entry in entries[1:]:
@@ -285,7 +277,7 @@ class SimulatedNetwork(Timeline):
             rings=rings.fork() if rings is not None else None,
         )
         address = entry.addresses[0] if entry.addresses else ""
-        # The instance identifies one run of a process. Each restart has a new incarnation.
+        # The instance must change at each restart, as the incarnation does.
         instance = entry.incarnation.to_bytes(16)
         peer = SimulatedPeer(number, entry.peer_id, address, machine, instance)
         self.peers[number] = self._by_id[peer.id] = peer

@@ -1,16 +1,12 @@
 """A simulated network that also measures: detection times, false deaths, and the state of links.
 
-The simulator's scenarios use it. A *death* is a peer's report that another member has failed. As in
-SWIM, a member refutes a wrong report by raising its *incarnation* number. Each peer should have
-links to its neighbours on a few *rings*, which are pseudorandom circular orders of all members.
-
 Rules kept here:
-- a member's death is false if its process runs normally and the peer that reports the death can
-  reach it. Each incarnation of a member counts once. Late reports do not count: a stopped peer may
-  learn of a death only after the member has refuted it;
+- a reported death is false if the member's process runs normally and the reporting peer can reach
+  it. Each incarnation of a member counts once. Late reports do not count: a stopped peer may learn
+  of a death only after the member has refuted it;
 - the network has recovered when the running peers form one connected component, and each of them
-  has a link to all its neighbours in the graph of the running peers. A link counts only if it is up
-  at both ends.
+  has a link to all its neighbours on the hash rings of the running peers. A link counts only if it
+  is up at both ends.
 """
 
 from __future__ import annotations
@@ -71,7 +67,7 @@ class ObservedNetwork(SimulatedNetwork):
         member = self.peer(subject)
         if not member.running:
             return
-        # The table's entry about the member's failure says which incarnation was declared dead.
+        # The fate says which incarnation was declared dead.
         fate = reporter.machine.table.fate(subject)
         current = member.machine.table.me.incarnation
         reported = current if fate is None else fate.incarnation

@@ -1,10 +1,7 @@
-"""The state of one simulated daemon in the overlay simulator, and of its connections.
+"""The state of one simulated daemon, and of its connections.
 
-The daemon's *machine* is the real state machine for membership and failure detection. The module
-`network` feeds it with events.
-
-Rule kept here: actions of a stopped process (SIGSTOP) wait until it is resumed, and then run in
-order; actions of a killed process never run.
+Rule kept here: actions of a stopped process wait until it is resumed, and then run in order;
+actions of a killed process never run.
 """
 
 from __future__ import annotations
@@ -74,10 +71,10 @@ class SimulatedPeer:
     # The simulation's short name for the peer.
     number: int
     id: str
-    # Where the peer listens; '' if its record has no address.
+    # Where the peer listens; '' if its entry has no address.
     address: str
     machine: OverlayMachine
-    instance: bytes  # identifies this run of the process
+    instance: bytes  # changes when the process restarts
     # Its open links, by the other peer's id.
     connections: dict[str, Connection] = field(default_factory=dict)
     # False once the process was killed or has left.

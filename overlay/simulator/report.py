@@ -1,12 +1,8 @@
-"""Runs one simulation of the overlay (membership and failure detection), and builds its report.
+"""Runs one simulation of the overlay, and builds its report.
 
-A simulation starts a network in its steady state, measures the traffic, runs one *scenario* (a
-pattern of failures, see `scenarios`), and measures the recovery. A *hidden* peer cannot be dialled,
-as behind a NAT router. It is reached through *relays*, other peers that pass connections on. A
-peer's *record* is its entry in the member table.
-
-The report does not depend on the computer: the same settings always give the same report, byte for
-byte.
+A simulation starts a network in its steady state, measures the traffic, runs one scenario, and
+measures the recovery. The report does not depend on the computer: the same settings always give the
+same report, byte for byte.
 """
 
 from __future__ import annotations
@@ -51,7 +47,7 @@ class Settings:
     latency: str = "lan"
     # The probability that a packet is lost.
     loss: float = 0.0
-    hidden: float = 0.0  # the share of peers that cannot be dialled
+    hidden: float = 0.0  # the fraction of peers that cannot be dialled
 
 
 def simulate(settings: Settings) -> dict[str, Any]:
@@ -171,8 +167,8 @@ def _round(value: Any) -> Any:
 
 
 def _hide(entries: list[MemberEntry], settings: Settings, hidden: set[str]) -> list[MemberEntry]:
-    """Hide a share of the peers, so that they cannot be dialled and announce relays. Add their ids
-    to `hidden`, and return the new records."""
+    """Hide a fraction of the peers, so that they cannot be dialled and announce relays. Add their
+    ids to `hidden`, and return the new entries."""
     rng = Random(f"hidden {settings.seed}")
     count = min(round(settings.hidden * len(entries)), len(entries) - 1)
     hidden |= {entry.peer_id for entry in rng.sample(entries, count)}
@@ -191,7 +187,7 @@ def _relays(rng: Random, public: list[str]) -> tuple[str, ...]:
 
 
 def make_entry(seed: int, number: int) -> MemberEntry:
-    """The record of a simulated member."""
+    """The entry of a simulated member."""
     name = f"peer{number}"
     return MemberEntry(
         _id_of(seed, name), name, (f"wss://10.{number}:7400",), 1, True, -1, CHAIN, SIGNATURE

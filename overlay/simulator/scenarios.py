@@ -1,18 +1,14 @@
-"""The overlay simulator's scenarios: each causes failures and measures the network's recovery.
+"""The simulator's scenarios: each causes failures and measures the network's recovery.
 
-The overlay is the daemons' layer for membership and failure detection. Each peer has a *table* of
-the members, and links to a few neighbours. The network is *whole* when all running peers are
-connected and have the links to all their neighbours. The docstrings of the functions in SCENARIOS
-are shown in the command's help.
-
-A scenario gets a network in its steady state and returns measurements in seconds, counts and rates.
-Every scenario measures how long the network needs to recover after the last failure (`healed_s`),
+A scenario gets a network in its steady state, and returns measurements in simulated seconds, counts
+and rates. The network is *whole* when all running peers are connected and have the links to all
+their neighbours. Every scenario measures how long that takes after the last failure (`healed_s`),
 and counts healthy members that were declared dead.
 
 The measurements `known_first_s`, `known_median_s` and `known_last_s` say how soon the news of a
-scenario spread, such as a death or a new member. They are None if they do not apply. `spread`
-computes the first, the median and the last of a list of times, counted from a given start. A peer
-has a *number* in the simulator, and an *id* in the protocol. All times are simulated.
+scenario spread, such as a death or a new member. They are None if they do not apply.
+
+The docstrings of the functions in SCENARIOS are shown in the command's help.
 """
 
 from __future__ import annotations
@@ -39,7 +35,7 @@ Measurements = dict[str, Any]
 class Options:
     """The options of all scenarios; each scenario uses some of them."""
 
-    fraction: float = 0.5  # share of affected peers, at least one
+    fraction: float = 0.5  # the fraction of peers that fail; at least one does
     how: str = "crash"  # kill: crash (links reset), blackhole (packets dropped), stop (SIGSTOP)
     duration_s: float = 60.0  # how long the failures continue
     joins: float = 1.0  # new peers per second, in `churn`
@@ -53,7 +49,8 @@ class Options:
 
 @dataclass(slots=True)
 class Run:
-    """One run of a scenario: the network, the options, and a random generator for the failures."""
+    """What a scenario works with: the network, the options, and a random generator for the
+    failures."""
 
     network: ObservedNetwork
     options: Options
@@ -66,7 +63,6 @@ class Run:
         """Draw the numbers of the peers that will fail. With `only_dialable`, draw only from the
         peers that others can dial, which serve as relays for the rest.
         """
-        # A hidden peer is one that others cannot dial, as behind a NAT router.
         hidden = self.network.hidden if only_dialable else ()
         numbers = sorted(n for n, peer in self.network.peers.items() if peer.id not in hidden)
         count = max(1, round(self.options.fraction * len(numbers)))
@@ -121,7 +117,7 @@ def relays(run: Run) -> Measurements:
 def _kill(run: Run, victims: list[int]) -> Measurements:
     """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
     network = run.network
-    # For each victim, the network will record the time at which each survivor learns of its death.
+    # For each victim, the network will note the time at which each survivor learns of its death.
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
     match run.options.how:
@@ -327,7 +323,7 @@ def _tables_agree(network: ObservedNetwork) -> bool:
         first.live_count == len(up)
         and all(first.state(peer.id) is State.ALIVE for peer in up)
         and all(peer.machine.table.digest == first.digest for peer in up)
-        # A table has a "fate" for each member that is not alive. A live fate is a suspicion.
+        # A live fate is a suspicion.
         and not any(f.is_live for peer in up for f in peer.machine.table.fates.values())
     )
 
