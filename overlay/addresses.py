@@ -1,13 +1,8 @@
 """Parses the addresses of peers, and finds the addresses at which this machine can be reached.
 
-A direct address is `wss://host:port`, or `ws://host:port` in a network without TLS. A member that
-cannot be dialled is reached through another member, its *relay*. Such an address has the ids of
-both: `relay://RELAY/TARGET` or `punch://RELAY/TARGET`. Each member *announces* its addresses to all
-other members.
-
-To *dial* a member is to open a connection to it. In *hole punching*, two members behind NAT routers
-dial each other at the same moment, so that both routers let the connection pass. A *ticket* is the
-secret text that admits a new peer; users can give one in place of an address.
+A direct address is `wss://host:port`, or `ws://host:port` in a network without TLS. An address
+through another member has the ids of both members: `relay://RELAY/TARGET` or
+`punch://RELAY/TARGET`.
 """
 
 from __future__ import annotations
@@ -39,7 +34,6 @@ NOWHERE = "wss://127.0.0.1:0"
 # connection. With PUNCHED, it arranges a direct connection by hole punching.
 RELAYED = "relay://"
 PUNCHED = "punch://"
-# How a connection reaches a member; see `way_of`.
 Way = Literal["direct", "punched", "relayed"]
 # RFC 1918, RFC 6598 (providers' own networks), RFC 3927 and RFC 4193, RFC 4291 (link-local).
 PRIVATE = tuple(

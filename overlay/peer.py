@@ -1,6 +1,7 @@
-"""A small public API with which other Trio programs can use gossipd's overlay network, without a
-daemon or PyTorch. A program sees the network's members, sends *notes* (small messages) to its
-neighbours, and publishes *blobs* (large data) that its neighbours fetch.
+"""The public API with which other Trio programs use the overlay, without a daemon or PyTorch.
+
+A program sees the network's members, sends notes (small messages) to its neighbours, and publishes
+blobs (large data) that its neighbours fetch.
 
 This module is the overlay's only documented import (`examples/overlay`), so that the other modules
 can change. Its links are not encrypted: every program that reaches the port can join, and can read

@@ -1,19 +1,12 @@
-"""Runs the overlay network on Trio. `Overlay` is the object through which the daemon sees the
-members, sends messages to its neighbours, and fetches their models.
-
-The *machine* (`overlay.machine`) makes all decisions, without I/O. This module passes events to it,
-and performs the *effects* that it returns. A *note* is a small opaque message for a neighbour. A
-*blob* is large data, such as a model, that a neighbour fetches over a second connection, the *data
-link*. The *host* is the program that runs the overlay.
+"""The overlay's driver on Trio: through it, a daemon sees members, sends notes and fetches blobs.
 
 Each connection has its own task, which catches all its errors. So a misbehaving peer loses its
 connection, and causes no other harm. These tasks and one timer call the machine. Its effects are
 performed at once and never wait: if a link's queue of messages is full, the link ends instead.
 
-Every member can forward connections between two others (`limit_relaying`). A *relay* is here a
-member that does nothing else. Relays are hidden from the host: `members`, `links`, `graph.wanted`,
-the mixing graphs, notes, blobs, and the events about members and links leave them out. Only
-`table`, `all_links` and the events `relay.*` show them.
+The program that runs the overlay, its *host*, does not see relay-only members: `members`, `links`,
+`graph.wanted`, the mixing graphs, notes, blobs, and the events about members and links leave them
+out. Only `table`, `all_links` and the events `relay.*` show them.
 """
 
 from __future__ import annotations
@@ -187,13 +180,13 @@ class Overlay:
 
     @property
     def is_hidden(self) -> bool | None:
-        """Whether at least half of the members that watch this peer cannot dial it; None until one
+        """Whether at least half of this peer's observers cannot dial it; None until one
         has tried.
         """
         return self._machine.reach.is_hidden
 
     def duplicate(self) -> MemberEntry | None:
-        """The record of another daemon that runs with this peer's key (`duplicates`), or None."""
+        """The entry of another daemon that runs with this peer's key (`duplicates`), or None."""
         return self._machine.table.duplicate.at(trio.current_time())
 
     def clock_ahead_s(self) -> float | None:
@@ -326,7 +319,7 @@ class Overlay:
                 await link.ended.wait()
 
     def remember(self, members: Iterable[Member]) -> None:
-        """Add members of an earlier run whose certificates are valid again."""
+        """Add members from before a restart whose certificates are valid again."""
         self._machine.remember(members, trio.current_time())
         self.step(Wake())
 
@@ -362,7 +355,7 @@ class Overlay:
         self._perform(self._machine.average_exactly(but, trio.current_time(), job))
 
     def describe_me(self, **changes: Any) -> None:
-        """Change this peer's own record and tell all members."""
+        """Change this peer's own entry and tell all members."""
         self._perform(self._machine.describe_me(trio.current_time(), **changes))
 
     # The machine.
@@ -462,7 +455,7 @@ async def open_overlay(
     - `network_id`: the id of its network; '' if it has yet to join one;
     - `advertise`: the addresses to announce; by default, the address at which it listens;
     - `profile`: the time constants;
-    - `remembered`, `former`, `revoked`: the members, the long-absent members and the revocations
+    - `remembered`, `former`, `revoked`: the members, the former members and the revocations
       that were stored before a restart;
     - `signer`: signs and verifies statements; by default, nothing is signed;
     - `resources`: the limits and the memory for data links.

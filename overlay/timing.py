@@ -1,15 +1,10 @@
-"""The timeouts and intervals of the overlay, the daemons' layer for membership and links.
-
-All of them derive from two numbers in a `Profile`: the heartbeat interval and the round-trip time.
-Failure detection is like SWIM with Lifeguard. The *observers* of a member are its neighbours, which
-expect its heartbeats. An observer that hears nothing, or whose connection is refused, *accuses* the
-member. Accusations and other *news* about members are *flooded*: each peer forwards them on all its
-links. A peer's *table* lists the members that it knows, and its *graph* says to which of them it
-should have links. To *dial* is to open a connection.
+"""The overlay's timeouts and intervals, derived from the heartbeat interval and round-trip time.
 
 There are three profiles. `lan` is the default. `local` is for many peers on one machine (tests,
 demonstrations): it sends heartbeats twice as often. `wan` is for slow connections. The timeouts of
 each profile grow if a peer measures longer round trips.
+
+Failure detection is like SWIM with Lifeguard, which the formulas cite.
 """
 
 from __future__ import annotations
@@ -149,13 +144,13 @@ class Profile:
 
     @property
     def drain_s(self) -> float:
-        """3 beats: how long a peer keeps a link that is not in its graph, because its table may be
+        """3 beats: how long a peer keeps a link that it does not need, because its table may be
         out of date."""
         return 3 * self.heartbeat_s
 
     @property
     def settled_s(self) -> float:
-        """5 trips: replaces `drain_s` when all links of the peer's graph are up. A peer through
+        """5 trips: replaces `drain_s` when all links that the peer needs are up. A peer through
         which others join then has room for more new peers sooner.
         """
         return 5 * self.trip_s
