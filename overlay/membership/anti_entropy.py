@@ -28,7 +28,7 @@ import math
 from collections.abc import Iterable
 
 from overlay.membership.broadcast import pages, revocation_pages, whole_pages
-from overlay.membership.digests import part_of
+from overlay.membership.digests import bucket_of
 from overlay.membership.table import Membership
 from overlay.membership.view import Knowledge
 from overlay.timing import Profile
@@ -37,7 +37,7 @@ from overlay.wire.messages import BUCKETS, Revoked, SyncPage, SyncRequest
 
 # For each request, this peer checks the certificates in at most this many buckets. A bucket of a
 # table with 10,000 members takes about 15 ms.
-MAX_CHECKED_PARTS = 4
+MAX_CHECKED_BUCKETS = 4
 
 
 class AntiEntropy:
@@ -47,7 +47,7 @@ class AntiEntropy:
         self._known = known
         self._trip_s = profile.trip_s
         self._asked_at = -math.inf
-        self._checked_part = 0  # the last bucket that was checked for expired certificates
+        self._checked_bucket = 0  # the last bucket that was checked for expired certificates
 
     def ask(self, now: float) -> SyncRequest | None:
         """The request to a neighbour whose table differs; None if the last one was just sent."""
@@ -61,22 +61,22 @@ class AntiEntropy:
         table = self._known.table
         # An empty bucket has the digest 0, so a peer with mostly empty buckets is new.
         is_newcomer = request.digests.count(0) > BUCKETS // 2
-        parts = range(BUCKETS) if is_newcomer else table.differing(request.digests)
-        return [*_revocations(table, parts), *_rows(table, parts, with_gone=is_newcomer)]
+        buckets = range(BUCKETS) if is_newcomer else table.differing(request.digests)
+        return [*_revocations(table, buckets), *_rows(table, buckets, with_gone=is_newcomer)]
 
     def find_expired(self, request: SyncRequest, now: float) -> None:
         """Declare members with expired certificates dead, in a few of the buckets that differ."""
         table = self._known.table
         if table.has_expired(table.me):  # this peer's clock may be wrong
             return
-        parts = table.differing(request.digests)
+        buckets = table.differing(request.digests)
         # Start after the bucket checked last: the stable sort moves the others to the end.
-        parts.sort(key=lambda part: part <= self._checked_part)
-        parts = parts[:MAX_CHECKED_PARTS]
-        if not parts:
+        buckets.sort(key=lambda bucket: bucket <= self._checked_bucket)
+        buckets = buckets[:MAX_CHECKED_BUCKETS]
+        if not buckets:
             return
-        self._checked_part = parts[-1]
-        members = table.parts(parts)
+        self._checked_bucket = buckets[-1]
+        members = table.members_in(buckets)
         expired = [m.entry for m in members if m.is_live and table.has_expired(m.entry)]
         fates = [Fate(entry.peer_id, entry.incarnation, State.DEAD) for entry in expired]
         self._known.judge(fates, "", now, tell=False)
@@ -122,17 +122,17 @@ class AntiEntropy:
         return whole_pages(rows)
 
 
-def _revocations(table: Membership, parts: Iterable[int]) -> list[Revoked]:
-    wanted = set(parts)
-    return revocation_pages(r for r in table.revocations.all() if part_of(r.peer_id) in wanted)
+def _revocations(table: Membership, buckets: Iterable[int]) -> list[Revoked]:
+    wanted = set(buckets)
+    return revocation_pages(r for r in table.revocations.all() if bucket_of(r.peer_id) in wanted)
 
 
-def _rows(table: Membership, parts: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
+def _rows(table: Membership, buckets: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
     """Build the pages for these buckets. `with_gone` adds the entries of absent members."""
     entries = []  # of live members
     fates = []  # fates that are not paired with an entry
     rows = []  # (entry, fate) of absent members; each pair must stay in one page
-    for member in table.parts(parts):
+    for member in table.members_in(buckets):
         fate = table.testimony(member.entry.peer_id)
         if member.is_live:
             entries.append(member.entry)

@@ -23,34 +23,34 @@ _BASE32_VALUES = {letter: value for value, letter in enumerate("abcdefghijklmnop
 class Digests:
     """The digests of all live members with their incarnations, and of all revoked members."""
 
-    def __init__(self, parts: Sequence[int] = (0,) * BUCKETS, whole: int = 0) -> None:
-        self._parts = list(parts)
+    def __init__(self, buckets: Sequence[int] = (0,) * BUCKETS, whole: int = 0) -> None:
+        self._buckets = list(buckets)
         self.whole = whole
 
     def fork(self) -> Digests:
         """An independent copy."""
-        return Digests(self._parts, self.whole)
+        return Digests(self._buckets, self.whole)
 
     @property
-    def parts(self) -> tuple[int, ...]:
+    def buckets(self) -> tuple[int, ...]:
         """The digest of each bucket."""
-        return tuple(self._parts)
+        return tuple(self._buckets)
 
     def toggle(self, peer: str, incarnation: int) -> None:
         """Add a live member, or remove it. XOR makes both the same operation."""
-        part, fingerprint = _fingerprint(peer, incarnation)
-        self._parts[part] ^= fingerprint
+        bucket, fingerprint = _fingerprint(peer, incarnation)
+        self._buckets[bucket] ^= fingerprint
         self.whole ^= fingerprint
 
     def toggle_revocation(self, revocation: Revocation) -> None:
         """Add or remove a revocation."""
         peer = revocation.peer_id
         fingerprint = _hash(f"revoked/{peer}/{revocation.successor}/{revocation.end}")
-        self._parts[part_of(peer)] ^= fingerprint
+        self._buckets[bucket_of(peer)] ^= fingerprint
         self.whole ^= fingerprint
 
 
-def part_of(peer: str) -> int:
+def bucket_of(peer: str) -> int:
     """The bucket that contains this peer: six bits from the first two letters of its
     id."""
     return 2 * _BASE32_VALUES[peer[0]] + _BASE32_VALUES[peer[1]] % 2
@@ -58,7 +58,7 @@ def part_of(peer: str) -> int:
 
 @functools.lru_cache(maxsize=2**15)
 def _fingerprint(peer: str, incarnation: int) -> tuple[int, int]:
-    return part_of(peer), _hash(f"{peer}/{incarnation}")
+    return bucket_of(peer), _hash(f"{peer}/{incarnation}")
 
 
 def _hash(text: str) -> int:

@@ -25,7 +25,7 @@ import msgspec
 
 from overlay.addresses import RELAYED
 from overlay.identity.certificates import BadCertificate, is_relay
-from overlay.membership.digests import Digests, part_of
+from overlay.membership.digests import Digests, bucket_of
 from overlay.membership.duplicates import LEAP, Duplicate
 from overlay.membership.former import FormerMembers
 from overlay.membership.revocations import Revocations
@@ -142,7 +142,7 @@ class Membership:
     @property
     def digests(self) -> tuple[int, ...]:
         """The digest of each bucket of the table."""
-        return self._digests.parts
+        return self._digests.buckets
 
     @property
     def fates(self) -> Mapping[str, Fate]:
@@ -252,12 +252,14 @@ class Membership:
         """Return the indices of the buckets for which another peer's digests differ from
         this peer's.
         """
-        return [part for part, digest in enumerate(self.digests) if digest != their_digests[part]]
+        return [
+            bucket for bucket, digest in enumerate(self.digests) if digest != their_digests[bucket]
+        ]
 
-    def parts(self, numbers: Iterable[int]) -> list[Member]:
+    def members_in(self, buckets: Iterable[int]) -> list[Member]:
         """The members in some buckets, in the order of the peer ids."""
-        wanted = set(numbers)
-        peers = sorted(peer for peer in self._entries if part_of(peer) in wanted)
+        wanted = set(buckets)
+        peers = sorted(peer for peer in self._entries if bucket_of(peer) in wanted)
         return [Member(self._entries[peer], self._state_of(peer)) for peer in peers]
 
     # Updates.

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from overlay.machine.events import CloseLink, Received, Send, Wake
-from overlay.membership.digests import part_of
+from overlay.membership.digests import bucket_of
 from overlay.wire.entries import State
 from overlay.wire.messages import BUCKETS, Revoked, SyncRequest
 from tests.overlay.one_machine import link, linked, of, sent
@@ -102,11 +102,11 @@ def test_revocations_are_sent_in_the_parts_that_differ(member, network):
         machine.revoke(revocation, 0.3)
     machine.handle(Wake(), 1.0)
     digests = list(machine.table.digests)
-    part = part_of(revoked[0].peer_id)
+    part = bucket_of(revoked[0].peer_id)
     digests[part] ^= 1
     asked = Received(member(1).peer_id, SyncRequest(tuple(digests)))
     told_of = [r for m in sent(Revoked, machine.handle(asked, 2.0)) for r in m.revocations]
-    assert told_of == [r for r in revoked if part_of(r.peer_id) == part]
+    assert told_of == [r for r in revoked if bucket_of(r.peer_id) == part]
     newcomer = Received(member(1).peer_id, SyncRequest((0,) * BUCKETS))
     told_of = [r for m in sent(Revoked, machine.handle(newcomer, 3.0)) for r in m.revocations]
     assert told_of == revoked

@@ -1,7 +1,7 @@
 import pytest
 
 from overlay.membership.anti_entropy import AntiEntropy
-from overlay.membership.digests import part_of
+from overlay.membership.digests import bucket_of
 from overlay.membership.neighbours import Neighbourhood
 from overlay.membership.table import FORGET_S, Membership
 from overlay.membership.view import Knowledge
@@ -73,10 +73,10 @@ def test_an_exchange_in_both_directions_makes_two_tables_equal(side):
 def test_only_the_parts_that_differ_are_sent(side, member):
     asked = side(0, *range(2, 200))
     digests = list(asked.table.digests)
-    part = part_of(member(7).peer_id)
+    part = bucket_of(member(7).peer_id)
     digests[part] ^= 1
     records, fates = asked.answer(SyncRequest(tuple(digests)))
-    assert {part_of(record.peer_id) for record in records} == {part}
+    assert {bucket_of(record.peer_id) for record in records} == {part}
     assert member(7) in records
     assert fates == []
 
@@ -88,7 +88,7 @@ def test_only_new_peers_get_the_records_of_dead_members(side, member, death):
     assert member(7) in records
     assert fates == [death(7)]
     digests = list(asked.table.digests)
-    digests[part_of(member(7).peer_id)] ^= 1
+    digests[bucket_of(member(7).peer_id)] ^= 1
     records, fates = asked.answer(SyncRequest(tuple(digests)))
     assert member(7) not in records
     assert fates == [death(7)]

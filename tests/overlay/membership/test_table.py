@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from overlay.membership.digests import part_of
+from overlay.membership.digests import bucket_of
 from overlay.membership.duplicates import ANSWER_S, KEPT_S, LEAP
 from overlay.membership.table import FORGET_S, MAX_HEARD_INCARNATION, Change, Membership
 from overlay.wire.entries import MAX_INCARNATION, Fate, Member, State
@@ -273,12 +273,12 @@ def test_just_the_parts_with_other_live_members_differ(member, mine, theirs):
         for number in sorted(numbers):
             table.merge(member(number), 0.0)
     differing = one.differing(other.digests)
-    assert set(differing) == {part_of(member(number).peer_id) for number in mine ^ theirs}
+    assert set(differing) == {bucket_of(member(number).peer_id) for number in mine ^ theirs}
     assert differing == other.differing(one.digests)
     # What is in those parts is what mends the difference.
-    for row in one.parts(differing):
+    for row in one.members_in(differing):
         other.merge(row.entry, 0.0)
-    for row in other.parts(other.differing(one.digests)):
+    for row in other.members_in(other.differing(one.digests)):
         one.merge(row.entry, 0.0)
     assert one.digests == other.digests
 
@@ -287,21 +287,23 @@ def test_every_member_is_in_one_part_and_all_parts_are_used(table, member, fate)
     for number in range(1, 1000):
         table.merge(member(number), 0.0)
     table.judge(fate(5, 1, State.LEFT), 0.0)
-    parts = [table.parts([number]) for number in range(BUCKETS)]
+    parts = [table.members_in([number]) for number in range(BUCKETS)]
     assert sorted((row for part in parts for row in part), key=lambda row: row.entry.peer_id) == (
         table.members()
     )
-    assert all(part_of(r.entry.peer_id) == n for n, part in enumerate(parts) for r in part)
+    assert all(bucket_of(r.entry.peer_id) == n for n, part in enumerate(parts) for r in part)
     assert all(len(part) < 40 for part in parts)
     assert all(parts)
-    assert table.parts([3, 9]) == sorted(parts[3] + parts[9], key=lambda row: row.entry.peer_id)
+    assert table.members_in([3, 9]) == sorted(
+        parts[3] + parts[9], key=lambda row: row.entry.peer_id
+    )
 
 
 @pytest.mark.parametrize(
     ("head", "part"), [("aa", 0), ("ab", 1), ("ac", 0), ("ba", 2), ("7a", 62), ("77", 63)]
 )
 def test_the_part_is_the_first_six_bits_of_what_the_id_begins_with(head, part):
-    assert part_of(head + "a" * 50) == part
+    assert bucket_of(head + "a" * 50) == part
 
 
 # Oneself.
@@ -614,7 +616,7 @@ def test_a_revocation_shows_in_the_digest_of_its_part_and_others_do_not(
     table.revoke(revocation(1), 1.0)
     twin.judge(fate(1, 1, State.LEFT), 1.0)
     assert table.digest != twin.digest
-    assert table.differing(twin.digests) == [part_of(member(1).peer_id)]
+    assert table.differing(twin.digests) == [bucket_of(member(1).peer_id)]
     twin.revoke(revocation(1), 2.0)
     assert (table.digest, table.digests) == (twin.digest, twin.digests)
 
