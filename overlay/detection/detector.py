@@ -547,5 +547,5 @@ def timeout_s(confirmations: int, *, wanted: int, shortest_s: float, longest_s: 
     """
     if wanted <= 0:
         return shortest_s
-    share = min(1.0, math.log(confirmations + 1) / math.log(wanted + 1))
-    return longest_s - (longest_s - shortest_s) * share
+    fraction = min(1.0, math.log(confirmations + 1) / math.log(wanted + 1))
+    return longest_s - (longest_s - shortest_s) * fraction

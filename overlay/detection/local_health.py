@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 WORST = 8
 # An event-loop lag of at least this fraction of a heartbeat interval is a sign of overload. That
 # time does not count as silence of a neighbour.
-HELD_UP_SHARE = 0.5
+HELD_UP_FRACTION = 0.5
 # Receiving a message and sending its answer takes about this many passes of the event loop, through
 # TLS, websocket and queues. A timer is late by about one pass.
 PASSES = 10
@@ -59,7 +59,7 @@ class LocalHealth:
 
     def is_held_up(self, late_s: float) -> bool:
         """Whether this lag of the event loop is a stall of this process rather than jitter."""
-        return late_s >= HELD_UP_SHARE * self.heartbeat_s
+        return late_s >= HELD_UP_FRACTION * self.heartbeat_s
 
     def woke(self, late_s: float) -> None:
         """Update the estimate `trip_s` after a timer has run `late_s` late, which was too little

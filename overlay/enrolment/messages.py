@@ -14,7 +14,7 @@ from overlay.wire.revocation import Revocation
 # Enough for a certificate chain or the authority's certificate.
 MAX_ENROL_BYTES = 16 * 1024
 # The bytes of a job in one `JobChunk`, leaving room for the message's framing.
-PART_BYTES = MAX_ENROL_BYTES - 64
+JOB_CHUNK_BYTES = MAX_ENROL_BYTES - 64
 # The size limit for a job with its columns and its code. It is the largest job that a peer reads.
 MAX_PREVIEW_BYTES = 1 << 23
 MAX_OTHERS = 20  # names of other jobs in one message

@@ -28,9 +28,9 @@ from overlay.enrolment.dialling import (
 )
 from overlay.enrolment.messages import (
     ENROL,
+    JOB_CHUNK_BYTES,
     MAX_NAME,
     MAX_OTHERS,
-    PART_BYTES,
     Accepted,
     Ask,
     Denied,
@@ -84,8 +84,8 @@ async def serve_preview(
     preview = await show(accept)
     others = tuple(name[:MAX_NAME] for name in preview.others[:MAX_OTHERS])
     await socket.send(ENROL.encode(Shown(len(preview.job), others)))
-    for start in range(0, len(preview.job), PART_BYTES):
-        await socket.send(ENROL.encode(JobChunk(preview.job[start : start + PART_BYTES])))
+    for start in range(0, len(preview.job), JOB_CHUNK_BYTES):
+        await socket.send(ENROL.encode(JobChunk(preview.job[start : start + JOB_CHUNK_BYTES])))
 
 
 async def ask_for_job(tcp: Tcp, ticket: Ticket, name: str = "") -> Preview:

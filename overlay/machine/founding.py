@@ -24,7 +24,7 @@ from overlay.wire.messages import MAX_SAID_S, Candidacy
 
 # The age that each hop adds to a candidacy, as a fraction of `wait_s`. It must exceed the time of a
 # transmission, or two peers would keep the information fresh for each other forever.
-HOP_SHARE = 1 / 10
+HOP_FRACTION = 1 / 10
 # A lower id is forgotten after this multiple of `wait_s` without a message from the peer with that
 # id.
 GONE_AFTER = 2.0
@@ -60,7 +60,7 @@ class Founding:
     def meet(self, candidacy: Candidacy, now: float) -> None:
         """Take in the candidacy of another peer that has no network."""
         self._forget_gone(now)
-        hop_s = HOP_SHARE * self._wait_s
+        hop_s = HOP_FRACTION * self._wait_s
         self._met_at = now
         self._stable_since = min(self._stable_since, now)
         self._hold_until = max(self._hold_until, now + candidacy.hold_s - hop_s)

@@ -204,13 +204,13 @@ class MemberSigner:
             # Without an address, no observer could check whether the member is alive.
             raise Forged(f"the member entry of {short(entry.peer_id)} names no address")
         try:
-            owner = self.certified_now(entry.chain)
+            certified = self.certified_now(entry.chain)
         except BadCertificate as error:
             if error.kind in ("expired", "early"):
                 return False
             raise Forged(f"the member entry of {short(entry.peer_id)}: {error}") from None
-        if owner.peer_id != entry.peer_id or not is_signed(
-            owner.public_key, entry.signature, ENTRY, self.network, entry.words
+        if certified.peer_id != entry.peer_id or not is_signed(
+            certified.public_key, entry.signature, ENTRY, self.network, entry.words
         ):
             raise Forged(f"the member entry of {short(entry.peer_id)} has a wrong signature")
         return True

@@ -134,7 +134,7 @@ class History:
             network_id=make_entry(seed, -1).peer_id,
         )
         # The fraction of members that are hidden.
-        self._hidden_share = rng.choice([0.0, 0.0, 0.3, 0.8])
+        self._hidden_fraction = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
         self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
@@ -278,7 +278,7 @@ class History:
         # The first members are the relays. Member 0 is never hidden, so that others can join.
         if number < self._relay_count:
             entry = replace(entry, learner=False, chain=_relay_chain())
-        elif not is_first and self._rng.random() < self._hidden_share:
+        elif not is_first and self._rng.random() < self._hidden_fraction:
             self._hidden.add(number)
             network.hidden.add(entry.peer_id)
             # Half of the hidden members do not listen at all. The others are behind a router.

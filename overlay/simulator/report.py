@@ -20,7 +20,7 @@ from overlay.machine.reach import RELAYS
 from overlay.simulator.latency import Conditions, parse_latency
 from overlay.simulator.observer import ObservedNetwork
 from overlay.simulator.peer import SIGNATURE
-from overlay.simulator.scenarios import AFTERMATH_S, SCENARIOS, Options, Run
+from overlay.simulator.scenarios import AFTERMATH_S, SCENARIOS, Options, ScenarioContext
 from overlay.timing import PROFILES
 from overlay.topology.mixing_matrix import analyse
 from overlay.wire.entries import MemberEntry
@@ -71,17 +71,17 @@ def simulate(settings: Settings) -> dict[str, Any]:
     size = network.bytes
     began = network.now
 
-    run = Run(
+    context = ScenarioContext(
         network,
         settings.options,
         Random(f"stage {settings.seed}"),
         lambda number: make_entry(settings.seed, number),
     )
-    measurements = SCENARIOS[settings.scenario](run)
+    measurements = SCENARIOS[settings.scenario](context)
     took = network.now - began
     during = _rates(network, messages, size, took, len(network.up()))
     network.run_for(AFTERMATH_S)
-    after = analyse(network.links(run.survivors()))
+    after = analyse(network.links(context.survivors()))
     return {
         "scenario": settings.scenario,
         "peers": settings.peers,

@@ -48,7 +48,7 @@ class Options:
 
 
 @dataclass(slots=True)
-class Run:
+class ScenarioContext:
     """What a scenario works with: the network, the options, and a random generator for the
     failures."""
 
@@ -104,23 +104,23 @@ class Run:
         return [peer for peer in self.network.up() if peer.id not in cut]
 
 
-def kill(run: Run) -> Measurements:
+def kill(context: ScenarioContext) -> Measurements:
     """Some peers fail at the same time."""
-    return _kill(run, run.choose_affected())
+    return _kill(context, context.choose_affected())
 
 
-def relays(run: Run) -> Measurements:
+def relays(context: ScenarioContext) -> Measurements:
     """Some of the peers fail that others can dial; see --hidden."""
-    return _kill(run, run.choose_affected(only_dialable=True))
+    return _kill(context, context.choose_affected(only_dialable=True))
 
 
-def _kill(run: Run, victims: list[int]) -> Measurements:
+def _kill(context: ScenarioContext, victims: list[int]) -> Measurements:
     """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
-    network = run.network
+    network = context.network
     # For each victim, the network will note the time at which each survivor learns of its death.
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
-    match run.options.how:
+    match context.options.how:
         case "crash":
             network.kill(*victims)
             network.free_machines(*victims)
@@ -129,13 +129,13 @@ def _kill(run: Run, victims: list[int]) -> Measurements:
         case _:  # "stop"
             for number in victims:
                 network.stop(number)
-    network.survivors = {peer.id for peer in run.survivors()}
+    network.survivors = {peer.id for peer in context.survivors()}
     survivor_count = len(network.survivors)
     # Also wait until every survivor has learned of every death.
-    run.wait_until_whole(
+    context.wait_until_whole(
         began, also=lambda: all(len(times) >= survivor_count for times in network.learned.values())
     )
-    return run.measurements | _detection_times(
+    return context.measurements | _detection_times(
         list(network.learned.values()), began, survivor_count
     )
 
@@ -162,11 +162,11 @@ def _detection_times(
     }
 
 
-def churn(run: Run) -> Measurements:
+def churn(context: ScenarioContext) -> Measurements:
     """Peers join through random members, and random members leave or crash."""
-    network = run.network
-    options = run.options
-    rng = run.rng
+    network = context.network
+    options = context.options
+    rng = context.rng
     began = network.now
     joined = []
     number = max(network.peers) + 1
@@ -180,7 +180,7 @@ def churn(run: Run) -> Measurements:
         # Start the new peers that are due. Each joins through one random running peer.
         while next_join <= elapsed:
             through = rng.choice(network.up())
-            entry = run.make_entry(number)
+            entry = context.make_entry(number)
             peer = network.start(number, entry, [through.address], has_network=False)
             pending[peer.id] = network.now
             joined.append(peer.id)
@@ -199,10 +199,10 @@ def churn(run: Run) -> Measurements:
         waits += _remove_known(network, pending)
     # The joins and departures are over. Measure the recovery.
     ended = network.now
-    run.wait_until_whole(ended, also=lambda: _tables_agree(network))
+    context.wait_until_whole(ended, also=lambda: _tables_agree(network))
     waits += _remove_known(network, pending)
     known = spread(waits, 0.0)
-    return run.measurements | {
+    return context.measurements | {
         "joined": len(joined),
         "known_first_s": known["first"],
         "known_median_s": known["median"],
@@ -219,12 +219,12 @@ def _remove_known(network: ObservedNetwork, pending: dict[str, float]) -> list[f
     return [network.now - pending.pop(peer) for peer in known]
 
 
-def partition(run: Run) -> Measurements:
+def partition(context: ScenarioContext) -> Measurements:
     """The network is split into groups for a while."""
-    network = run.network
-    options = run.options
+    network = context.network
+    options = context.options
     numbers = sorted(network.peers)
-    run.rng.shuffle(numbers)
+    context.rng.shuffle(numbers)
     began = network.now
     # Deal the shuffled peers into groups that cannot reach each other.
     network.partition(*(sorted(numbers[g :: options.groups]) for g in range(options.groups)))
@@ -233,11 +233,11 @@ def partition(run: Run) -> Measurements:
     known = spread(network.deaths_said, began)
     ended = network.now
     network.heal()
-    run.wait_until_whole(ended, also=lambda: _tables_agree(network))
+    context.wait_until_whole(ended, also=lambda: _tables_agree(network))
     # After a partition, the network counts as healed only when all tables agree again too.
     agreed = network.now - ended if _tables_agree(network) else None
     return {
-        **run.measurements,
+        **context.measurements,
         "healed_s": agreed,
         "known_first_s": known["first"],
         "known_median_s": known["median"],
@@ -245,24 +245,24 @@ def partition(run: Run) -> Measurements:
     }
 
 
-def slow(run: Run) -> Measurements:
+def slow(context: ScenarioContext) -> Measurements:
     """The event loops of some peers stop repeatedly."""
-    return _interrupt_repeatedly(run, run.network.stop, run.network.resume)
+    return _interrupt_repeatedly(context, context.network.stop, context.network.resume)
 
 
-def flap(run: Run) -> Measurements:
+def flap(context: ScenarioContext) -> Measurements:
     """The connections of some peers are interrupted repeatedly."""
-    return _interrupt_repeatedly(run, run.network.cut_off, run.network.restore)
+    return _interrupt_repeatedly(context, context.network.cut_off, context.network.restore)
 
 
 def _interrupt_repeatedly(
-    run: Run, interrupt: Callable[[int], None], restore: Callable[[int], None]
+    context: ScenarioContext, interrupt: Callable[[int], None], restore: Callable[[int], None]
 ) -> Measurements:
     """Interrupt and restore the affected peers independently, at exponentially distributed times
     with the means `down_s` and `up_s`."""
-    network = run.network
-    options = run.options
-    rng = run.rng
+    network = context.network
+    options = context.options
+    rng = context.rng
     # Each affected peer goes through a cycle of timers: `start_interruption` schedules
     # `end_interruption`, which schedules the next start. A peer is *excused* during an
     # interruption, and for AFTERMATH_S after it: if others declare it dead then, that is not
@@ -289,16 +289,16 @@ def _interrupt_repeatedly(
         if changes[number] == changes_before and network.peers[number].is_up:
             network.excused.discard(network.peers[number].id)
 
-    affected = run.choose_affected()
+    affected = context.choose_affected()
     for number in affected:
         network.later(rng.expovariate(1 / options.up_s), start_interruption, number)
     network.run_for(options.duration_s)
     # End the interruptions that still last, and measure the recovery.
     for number in affected:
         restore(number)
-    run.wait_until_whole(network.now, also=lambda: _tables_agree(network))
+    context.wait_until_whole(network.now, also=lambda: _tables_agree(network))
     return {
-        **run.measurements,
+        **context.measurements,
         # The number of affected peers, and how often one of them was rightly declared dead.
         "hit": len(affected),
         "deaths_of_the_hit": len(network.true_deaths),
@@ -328,7 +328,7 @@ def _tables_agree(network: ObservedNetwork) -> bool:
     )
 
 
-SCENARIOS: dict[str, Callable[[Run], Measurements]] = {
+SCENARIOS: dict[str, Callable[[ScenarioContext], Measurements]] = {
     "kill": kill,
     "relays": relays,
     "churn": churn,

@@ -136,8 +136,8 @@ class DataLink:
         self._count_message = count
         self._speeds = speeds or Speeds()
         self._allocate = allocate
-        # Cancelling this ends the link. It is Trio's cancel scope, unrelated to a blob's scope.
-        self._scope = trio.CancelScope()
+        # Cancelling this ends the link.
+        self._cancel_scope = trio.CancelScope()
         self._sender = Sender(socket)
         self._fetches: dict[int, Fetch] = {}  # by this end's number of the request
         # The fetch and the chunk whose data the socket is receiving now; None between chunks.
@@ -149,7 +149,7 @@ class DataLink:
 
     async def run(self) -> str:
         """Serve until the link ends; returns the protocol error of the other side, or ''."""
-        with self._scope:
+        with self._cancel_scope:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write)
                 try:
@@ -171,7 +171,7 @@ class DataLink:
 
     def end(self) -> None:
         """End the link."""
-        self._scope.cancel()
+        self._cancel_scope.cancel()
 
     async def _write(self) -> None:
         with suppress(ConnectionLost):

@@ -2,7 +2,7 @@ import math
 
 import pytest
 
-from overlay.detection.local_health import HELD_UP_SHARE, WORST, LocalHealth
+from overlay.detection.local_health import HELD_UP_FRACTION, WORST, LocalHealth
 
 
 @pytest.fixture
@@ -22,7 +22,7 @@ def beats(health, count):
     ("heartbeat", "late", "lag"), [(1.0, 0.49, False), (1.0, 0.5, True), (2.0, 0.99, False)]
 )
 def test_half_a_heartbeat_late_is_a_stall(heartbeat, late, lag):
-    assert HELD_UP_SHARE == 0.5
+    assert HELD_UP_FRACTION == 0.5
     assert LocalHealth(heartbeat, 3.5).is_held_up(late) is lag
 
 

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from overlay.machine.founding import GONE_AFTER, HOP_SHARE, Founding
+from overlay.machine.founding import GONE_AFTER, HOP_FRACTION, Founding
 from overlay.timing import PROFILES
 from overlay.wire.messages import MAX_SAID_S, Candidacy
 
 LAN = PROFILES["lan"]
 WAIT_S = LAN.founding_s
-HOP_S = HOP_SHARE * WAIT_S
+HOP_S = HOP_FRACTION * WAIT_S
 GONE_S = GONE_AFTER * WAIT_S
 SEED = "ws://seed:1"
 LOW, ME, HIGH = "a" * 52, "m" * 52, "z" * 52
