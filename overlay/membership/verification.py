@@ -52,7 +52,7 @@ def believed(
             news = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
             return msgspec.structs.replace(
                 message,
-                entries=entries,
+                records=entries,
                 fates=_fates(message.fates, signer, known),
                 accusations=_accusations(news, signer, known),
             )
@@ -63,7 +63,7 @@ def believed(
             # Keep old entries of members that are absent here, unchecked. They cannot change the
             # table, but show that the neighbour may still count these members as live.
             disputed = tuple(entry for entry in message.records if _is_disputed(entry, table))
-            return msgspec.structs.replace(message, entries=entries + disputed, fates=fates)
+            return msgspec.structs.replace(message, records=entries + disputed, fates=fates)
         case Revoked():
             return Revoked(_revocations(message.revocations, signer, table))
         case _:

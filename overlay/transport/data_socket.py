@@ -37,10 +37,10 @@ from overlay.wire.codec import WireError
 # which is twice the cost of switching to a thread.
 INLINE_BYTES = 512 * 1024
 # If messages have arrived together, `receive` returns up to MESSAGES_A_BURST of them before it lets
-# other tasks run. It lets them run earlier if BURST_S has passed, which happens when TLS records
-# without data come between the messages.
+# other tasks run. It lets them run earlier if MAX_RECEIVING_S has passed, which happens when
+# TLS records without data come between the messages.
 MESSAGES_A_BURST = 8
-BURST_S = 0.002
+MAX_RECEIVING_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
 JOINED_BYTES = 16 * 1024
 # The longest time of one call that reads or writes.
@@ -157,7 +157,7 @@ class DataSocket:
         """
         # Yielding to the scheduler for every small message is slow, so do it only once a burst.
         self._calls_in_burst += 1
-        is_late = self._end.has_socket and time.perf_counter() > self._burst_began + BURST_S
+        is_late = self._end.has_socket and time.perf_counter() > self._burst_began + MAX_RECEIVING_S
         if self._calls_in_burst < MESSAGES_A_BURST and not is_late:
             await trio.lowlevel.checkpoint_if_cancelled()
         else:
