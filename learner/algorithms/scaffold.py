@@ -467,9 +467,12 @@ class ScaffoldRound(Round):
         return history | {"capped": capped if self._in_place else torch.zeros_like(capped)}
 
 
-def are_possible_scalars(has_tracker: float, log_norm: float) -> bool:
-    """Whether a healthy peer can send these two scalars of a message."""
-    return has_tracker in (0, 1) and abs(log_norm) <= math.log(torch.finfo(torch.float32).max)
+def are_possible_scalars(has_tracker: float, log_norm: float, *, piece_norm: float) -> bool:
+    """Whether a healthy peer can send these two scalars beside a tracker of which one piece has
+    the norm `piece_norm`. No piece exceeds the whole; MAX_JUMP leaves room for compression."""
+    max_log_norm = math.log(torch.finfo(torch.float32).max)
+    is_in_range = has_tracker in (0, 1) and abs(log_norm) <= max_log_norm
+    return is_in_range and piece_norm <= MAX_JUMP * math.exp(log_norm)
 
 
 def scaling_in(memory: Memory) -> Scaling:

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import torch
 
-from learner.aggregation.pieces import Vector, dense, first_row
+from learner.aggregation.pieces import Vector, dense, first_row, pieces
 from learner.algorithms.base import Algorithm
 from learner.algorithms.scaffold import Scaffold, are_possible_scalars
 from learner.attacks.live_attacker import Attacker
@@ -22,7 +22,7 @@ from learner.exchange.codecs import is_finite
 from learner.exchange.interface import Arrival, Average
 from learner.exchange.mixing import Difference, Mixer, Sent, as_if_current, with_step
 from learner.exchange.wire_format import WireFormat
-from learner.job.fields import HAS_GRADIENT, LOG_NORM
+from learner.job.fields import HAS_GRADIENT, LOG_NORM, MEAN_GRADIENT
 from learner.job.forms import MinusOwnEarlier, Unweighted
 from learner.protocol.channel import Buffer, Received
 from learner.protocol.rounds import Meet, Mix, RunLocal
@@ -40,10 +40,9 @@ class PlainGossip:
         self._size = self._layout.values
         self._wire = WireFormat(job.gossip.wire, self._layout, seed=job.seed)
         self._mixer = Mixer(algorithm, self._size)
-        spans = dict(self._layout.spans())
+        self._spans = dict(self._layout.spans())
         # A derived class may give its scalars another meaning.
-        fields = (HAS_GRADIENT, LOG_NORM) if type(algorithm) is Scaffold else ()
-        self._checked_scalars = [spans[field] for field in fields]
+        self._checks_scalars = type(algorithm) is Scaffold
         self._is_async = job.training.mode == "async"
         self._part = part
         self._pool = pool
@@ -110,10 +109,18 @@ class PlainGossip:
     def _read(self, payload: Buffer) -> Vector:
         """Decode a message. One with impossible scalars becomes NaN, and so is left out."""
         message = self._wire.messages(payload, 1)[0]
-        scalars = [message[span].item() for span in self._checked_scalars]
-        if scalars and not are_possible_scalars(*scalars):
+        if self._checks_scalars and not self._has_possible_scalars(message):
             return torch.tensor(math.nan).expand(self._size)
         return message
+
+    def _has_possible_scalars(self, message: Vector) -> bool:
+        tracker = self._spans[MEAN_GRADIENT]
+        first_piece = next(pieces(tracker.start, tracker.stop))
+        return are_possible_scalars(
+            message[self._spans[HAS_GRADIENT]].item(),
+            message[self._spans[LOG_NORM]].item(),
+            piece_norm=message[first_piece].norm().item(),
+        )
 
 
 def with_difference(

@@ -158,7 +158,11 @@ class MessageCode:
             return True
         has_tracker = self.exact_field(message.exact, HAS_GRADIENT).item()
         log_norm = self.exact_field(message.exact, LOG_NORM).item()
-        return are_possible_scalars(has_tracker, log_norm)
+        piece_norm = 0.0
+        if (tracker := message.tracker) is not None:
+            read = tracker.values if isinstance(tracker, Decoded) else tracker
+            piece_norm = torch.from_numpy(read(next(iter(self._round.blocks)))).norm().item()
+        return are_possible_scalars(has_tracker, log_norm, piece_norm=piece_norm)
 
     def exact_field(self, exact: Floats, field: Field) -> Floats:
         """Return one field of a message's buffers and scalars."""

@@ -309,7 +309,7 @@ def test_memory_of_another_size_reaches_no_kernel(planned, name):
         model.round.reference(), model.round.tracker(), model.remainder()
 
 
-@pytest.mark.parametrize("scalars", [(1e6, 0.0), (1.0, 1000.0)])
+@pytest.mark.parametrize("scalars", [(1e6, 0.0), (1.0, 1000.0), (1.0, -80.0)])
 def test_a_message_with_impossible_scalars_is_invalid(planned, scalars):
     exchange = after_steps(build(planned(algorithm={"name": "scaffold"})).peer_batches[0])
     form, payload = exchange.encode(Encode(1, ChangesOfJoint(exchange.joint.digest), 3.0))
