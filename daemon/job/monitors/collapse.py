@@ -78,6 +78,8 @@ MIN_EXPLODED = 1.0
 # A drop is reported when the last good value is this many rounds old. So a few bad batches are not
 # reported, and a script that evaluates seldom need not evaluate twice.
 MIN_ROUNDS = 3
+# For how many values a short absence explains a drop. A lasting change does so for RECENT values.
+AFTER_ABSENCE = 2
 MAX_METRICS = 100  # overflow rule: a script's further names are not watched
 
 SCORE_WORDS = {"acc", "accuracy", "auc", "auroc", "bleu", "dice", "f1", "iou", "map", "miou"}
@@ -103,6 +105,7 @@ class Series:
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
         self.regrouped_round = 0  # the last round in which this peer's partners have changed
+        self.explained_values = 0  # for how many values from that round on this explains a drop
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
         """Add the value of round `number`, and check it for a drop.
@@ -173,8 +176,9 @@ class Series:
             return None
         drop = MetricDrop(self._name, number, level, value, limit)
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
-        is_soon_after = self.regrouped_round > 0 and values_since < RECENT
-        if not is_soon_after or self._explodes(value):
+        # A late joiner has never seen the untrained model's loss, by which explosions are judged.
+        is_explosion = self._first_round <= 1 and self._explodes(value)
+        if values_since >= self.explained_values or is_explosion:
             return drop
         if self._name == TRAINING_LOSS:
             self.forget_recent()
@@ -272,8 +276,10 @@ class Collapse:
             for series in self._series.values():
                 series.forget_recent()
         if self._has_regrouped(result):
+            is_back = self._partners[-1] <= partners <= max(self._partners)
             for series in self._series.values():
                 series.regrouped_round = result.round
+                series.explained_values = AFTER_ABSENCE if is_back else RECENT
         self._partners.append(partners)
         self._last_round = result.round
         # The held-out records have two halves: one for choosing the best model, and one for the

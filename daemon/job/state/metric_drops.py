@@ -30,7 +30,7 @@ FOLLOWS_DATA = (
 )
 START_ANEW = Remedy(
     "if it does not recover, correct that or lower the learning rate, and train anew:"
-    " gossipctl job submit FILE --fresh",
+    " gossipctl job submit FILE --fresh (for a script: gossipd run --fresh)",
     page="if it does not recover, ask the founder to train anew",
 )
 

@@ -140,3 +140,27 @@ def test_a_drop_after_a_split_a_join_or_a_sleep_names_that_cause(partners, jump)
     assert not last_warnings("loss", [*LOSSES, *[2.3] * 5])
     assert list(last_warnings("loss", [*LOSSES, *[1e4] * 5])) == [COLLAPSED]
     assert list(last_warnings("accuracy_after", [*SCORES, *[0.88] * 15, *[0.4] * 5])) == [COLLAPSED]
+
+
+@pytest.mark.parametrize(
+    ("name", "values"),
+    [
+        ("loss", [*LOSSES, *[0.4] * 5, *[2.3] * 5]),
+        ("accuracy_after", [*SCORES, *[0.88] * 5, *[0.1] * 5]),
+    ],
+)
+def test_a_short_absence_does_not_explain_a_later_collapse(name, values):
+    monitor = Collapse(SCRIPT)
+    for result in rounds(name, values, neighbours=3):
+        verdict = monitor.add(
+            dataclasses.replace(result, neighbours=2 if result.round == 17 else 3)
+        )
+    assert [kind for kind, text in verdict.warnings.items() if text] == [COLLAPSED]
+
+
+def test_a_late_joiners_loss_may_rise_when_it_gets_the_joint_model():
+    monitor = Collapse(SCRIPT)
+    for result in rounds("loss", [0.07, 0.07, *[7.6] * 5], neighbours=3):
+        partners = 0 if result.round == 1 else 3
+        late = dataclasses.replace(result, round=result.round + 100, neighbours=partners)
+        assert not any(monitor.add(late).warnings.values())
