@@ -14,8 +14,9 @@ from typing import Annotated
 
 import msgspec
 
-# Overflow rules, so that a report fits into a notice. With more ranges, the shortest gap is closed.
-# A member with more partners posts no report.
+# Overflow rules, so that a report fits into a notice. With more ranges, the one after the shortest
+# gap moves over that gap, which keeps the number of rounds. A member with more partners posts no
+# report.
 MAX_RANGES = 24
 MAX_PARTNERS = 48
 
@@ -39,7 +40,7 @@ def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int)
         gaps = [start - end - 1 for (_, end), (start, _) in pairwise(ranges)]
         if 0 in gaps or len(ranges) > MAX_RANGES:
             index = gaps.index(min(gaps))
-            ranges[index : index + 2] = [(ranges[index][0], ranges[index + 1][1])]
+            ranges[index : index + 2] = [(ranges[index][0], ranges[index + 1][1] - gaps[index])]
 
 
 def rounds_split_off(reports: Mapping[str, MixedRounds]) -> Counter[str]:

@@ -26,3 +26,13 @@ def test_a_long_gap_outlasts_many_short_ones_and_going_back_forgets_later_rounds
     assert (mixed["b"][0], len(mixed["b"])) == ((1, 3), MAX_RANGES)
     add(mixed, "c", first=3, last=4)
     assert mixed == {"b": [(1, 2)], "c": [(3, 4)]}
+
+
+def test_more_splits_than_ranges_all_count():
+    reports = {member: {} for member in "abcd"}
+    for round in range(1, 3001):
+        for member, mixed in reports.items():
+            own_half = "ab" if member in "ab" else "cd"
+            side = "abcd" if round % 12 < 2 else own_half
+            add(mixed, set(side) - {member}, first=round, last=round)
+    assert rounds_split_off(reports) == dict.fromkeys("abcd", 2500)
