@@ -28,7 +28,7 @@ from gossipd.messages import Message, Remedy
 from gossipd.quantities import counted
 
 NAMED = 2  # a sentence names at most this many absent members
-CALL_THEM = "Ask their owners to start gossipd again."
+CALL_THEM = "Ask their owners to start gossipd again, or to check their network."
 UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 
 

@@ -69,8 +69,8 @@ if TYPE_CHECKING:
 LEARNER_START_S = 20.0
 NEXT_ROUND_S = 60.0  # the longest wait for this peer's next round, in `model.gather`
 NO_LAST_COMPLETE = (
-    "this run has kept no such model: no owner has stopped in its course, or one has never begun."
-    " gossipctl job runs names the runs that have one"
+    "this run has kept no such model: it needs an owner that has trained, has stopped, and has not"
+    " come back for good. gossipctl job runs names the runs that have one"
 )
 
 

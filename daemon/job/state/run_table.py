@@ -125,7 +125,7 @@ class Outcome(msgspec.Struct, kw_only=True):
             for owner in missing[:MAX_NAMED]
         ]
         if len(missing) > MAX_NAMED:
-            clauses.append(f"{len(missing) - MAX_NAMED} more owners were missing")
+            clauses.append(f"and {len(missing) - MAX_NAMED} more in too few")
         return ", ".join(clauses)
 
 

@@ -163,9 +163,13 @@ class TimeUse:
 
     def limit(self, *, is_over: bool) -> Limit | None:
         """Return what limits the `judged` rounds, if that is worth an owner's attention."""
-        slow_count = sum(times.limit is not None for times in list(self._recent)[-MIN_SLOW:])
-        # Report nothing if little time was lost in all. During the run, also report nothing unless
-        # each of the last MIN_SLOW exchanges was slow.
-        if self.whole.lost_s < MIN_LOST_S or not (is_over or slow_count == MIN_SLOW):
+        if self.whole.lost_s < MIN_LOST_S:
             return None
-        return self.judged(is_over=is_over).limit
+        # A single repair or absence can take most of the time, and yet no advice would help.
+        limit = self.judged(is_over=is_over).limit
+        limits = [times.limit for times in self._recent]
+        if is_over:
+            is_usual = 2 * limits.count(limit) >= len(limits)
+        else:
+            is_usual = limits[-MIN_SLOW:] == [limit] * MIN_SLOW
+        return limit if is_usual else None
