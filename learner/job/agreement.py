@@ -12,7 +12,8 @@ long the download takes.
 Rules kept here:
 - all members find the same holders and entrants, from states that were sent before the exchange;
 - a tie has no holders, and blames no member. Whole messages then make a new joint model;
-- each further entry of a member is put off for longer, so it cannot make the others wait often;
+- each further entry of a member that has not been away is put off for longer, so a faulty member
+  cannot make the others wait often;
 - an entrant brings what it has learnt during a split, but does not undo what it has missed.
 """
 
@@ -69,8 +70,8 @@ def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
         member for member in states if states[member].reference_digest == largest[0]
     )
     differing = frozenset(states) - holders
-    # One faulty holder must not keep a member out: a refusal needs a majority, and a list of
-    # partners without any holder is ignored.
+    # Against a faulty holder, a refusal needs a majority, and a list of partners without any holder
+    # is ignored. An invitation needs all lists: a holder that lacks an entrant's message differs.
     refusals = Counter(member for holder in holders for member in states[holder].refused)
     refused = frozenset(member for member in differing if 2 * refusals[member] > len(holders))
     lists = [states[holder].partners for holder in holders if states[holder].partners & holders]
@@ -141,6 +142,8 @@ class History:
         for member, entries in list(self._entries.items()):
             entries.refused_for = max(0, entries.refused_for - 1)
             entries.held_for = entries.held_for + 1 if member in holders else 0
+            if member not in in_reach:  # its absence explains why it will differ
+                entries.count = 0
             if entries.held_for >= FORGIVEN_AFTER:
                 del self._entries[member]
         for member in agreement.entrants if agreement else ():

@@ -40,3 +40,4 @@ class ScriptTold:
 
     is_attached: bool = False  # whether a script is attached
     optimizer: dict[str, str] = field(default_factory=dict)  # the settings of its optimizers
+    has_ended: bool = False  # whether the last script has ended its training

@@ -191,6 +191,11 @@ class ScriptTrainer:
         return self._server.is_attached
 
     @property
+    def has_ended(self) -> bool:
+        """Whether the script has ended its training, so that rounds go on without it."""
+        return self._script.has_ended
+
+    @property
     def evaluates(self) -> bool:
         """Whether the script has given `attach` a function that evaluates."""
         return self._script.hello.evaluates

@@ -564,8 +564,11 @@ class Session:
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
-            is_attached = self._script.has_script()
-            return messages.ScriptTold(is_attached, self._script.optimizer_settings), NO_PAYLOAD
+            script = self._script
+            reply = messages.ScriptTold(
+                script.has_script(), script.optimizer_settings, script.has_ended
+            )
+            return reply, NO_PAYLOAD
         self._script.tell(command.word, command.reason)
         return messages.ScriptTold(), NO_PAYLOAD
 

@@ -106,7 +106,7 @@ def made():
         )
         job = Job(training=Training(rounds=ROUNDS), robust=Robust(liars=liars))
         setup = SimpleNamespace(local=local, job=job, configured=ready)
-        exchange = SimpleNamespace(is_joint=False)
+        exchange = SimpleNamespace(is_all_or_nothing=False)
         return Bootstrapper(
             local,
             local,
@@ -116,6 +116,7 @@ def made():
             tensors=b"[]",
             goes_first=lambda peer: peer < local.overlay.my_id,
             stage=local.stage,
+            has_plan=lambda: False,
             counter=RoundCounter(setup, exchange, history=[], had_partners=False),
         ), local
 

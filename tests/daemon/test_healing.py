@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from daemon.job.state.messages import Announce, Conditions, TrainState
-from learner.protocol.messages import LocalDone, Mixed, TakeJointState
+from learner.protocol.messages import LocalDone, Mixed, TakeJointState, Working
 from overlay.machine.reach import Reach
 from tests.daemon.test_plans import (
     STEPS,
@@ -100,15 +100,55 @@ async def test_the_others_send_no_whole_message_for_an_owner_that_returns(peers,
         await begin(start, owners[:3] if event == "join" else owners)
         await reach(owners[0], 5)
         await trio.sleep(1.5)  # a message that reaches only some makes another owner differ too
+        network.lines.fetched.clear()
         await befall(start, owners, event, 20.0)
         await end(owners)
         assert downloads(network) in (["state"], ["model", "state"])
+        assert not [stream for _, _, stream in network.lines.fetched if stream.startswith("probe")]
         for owner in owners[:3]:
             assert not whole_exchanges(owner)
             assert min(row["mixed"] for row in owner.rows) == 2
             assert not warnings(owner)
         assert owners[0].rows[-3]["mixed"] == 3
         assert float(owners[0].peer.model()[0]) == pytest.approx(60 * STEPS, rel=0.04)
+
+
+async def test_a_restarted_owner_fetches_the_model_only_when_its_script_has_loaded(peers):
+    network = Network(lines_of("abc"), rounds=60, training={"min_peers": 2})
+    first, _, last = network.owners
+    start_script = last._start_script
+    calls = []
+
+    async def load_slowly(between):
+        """The first call comes with Configure, which needs no script beside a checkpoint."""
+        calls.append(between)
+        if len(calls) > 1:
+            await between(Working(0, 0, 0, "no training script is attached to this peer"))
+            await trio.sleep(15)
+            await start_script(between)
+
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 12)
+        last._start_script = load_slowly
+        await befall(start, network.owners, "restart", 10.0)
+        await end(network.owners)
+        assert len(calls) == 2
+        assert downloads(network) == ["model", "state"]
+
+
+async def test_an_owner_that_counts_too_few_peers_takes_the_turn_that_its_partners_have_begun(
+    peers,
+):
+    network = Network(lines_of("abc"), rounds=20, plan={"bits": 3.0})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 3)
+        first.peer.job.local.trainers.count_ready = lambda: 2
+        await end(network.owners)
+        assert not downloads(network)
+        assert {row["mixed"] for owner in network.owners for row in owner.rows} == {2}
 
 
 async def test_an_owner_enters_although_its_download_lasts_many_exchanges(peers):
@@ -199,6 +239,27 @@ async def test_an_owner_that_is_away_again_and_again_enters_each_time(peers, eve
         assert not warnings(first)
 
 
+@pytest.mark.parametrize(("cut_s", "last_mixed"), [(6.0, [3, 3]), (8.0, [2, 3])])
+async def test_an_owner_that_is_cut_off_right_after_each_return_is_soon_back(
+    peers, cut_s, last_mixed
+):
+    network = Network(lines_of("abcd"), rounds=110, training={"min_peers": 2})
+    first = network.owners[0]
+    async with peers() as start:
+        await begin(start, network.owners)
+        await reach(first, 5)
+        for _ in range(4):
+            await trio.sleep(1.5)
+            await befall(start, network.owners, "cut", cut_s)
+            await first.peer.until(
+                lambda: [row["mixed"] for row in first.rows[-2:]] == last_mixed, 30
+            )
+        await end(network.owners)
+        assert not whole_exchanges(first)
+        assert min(row["mixed"] for row in first.rows) == 2
+        assert not warnings(first)
+
+
 async def test_a_healthy_ring_is_complete(peers):
     network = Network(lines_of("abcde"), rounds=6, gossip={"topology": "ring"})
     async with peers() as start:
@@ -211,6 +272,11 @@ FAULTS = {
     "far round": (Conditions, lambda note: {"round": note.round + 10**6}, "names rounds"),
     "near round": (Conditions, lambda note: {"round": note.round + 5}, "names rounds"),
     "old round": (Conditions, lambda note: {"round": 1}, "names rounds"),
+    "round and span": (
+        Conditions,
+        lambda note: {"round": min(50, note.round + 5), "span": note.span + 5},
+        "trains, but keeps missing",
+    ),
     "announced round": (Announce, lambda note: {"round": min(50, note.round + 9)}, ""),
     "reported round": (
         TrainState,
@@ -256,7 +322,8 @@ async def test_healthy_owners_go_on_beside_a_faulty_one_and_name_it(peers, fault
         await reach(faulty, 1)
         spoil(faulty, fault)
         await end(network.owners)
-        assert downloads(network).count("state") <= 4
+        # With a wrong span, the holders do not see its entries, and so do not put them off.
+        assert downloads(network).count("state") <= (5 if fault == "round and span" else 4)
         for owner in healthy:
             assert [row["round"] for row in owner.all_rows] == list(range(1, 51))
             assert all(row["mixed"] for row in owner.rows)
@@ -350,7 +417,7 @@ async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(pe
             await trio.sleep(draw.uniform(5, 15))
             victim = others[-1]
             lasts_s = draw.choice([2.0, 20.0])
-            if event in ("flap", "fault"):
+            if event == "fault":
                 troubled.add(victim.name)
             if event == "restart":
                 rows[victim.name] += victim.rows
@@ -368,7 +435,7 @@ async def test_a_world_ends_with_one_model_a_true_record_and_no_false_warning(pe
             draw.shuffle(others)
         await end(network.owners)
 
-        assert first.rows[-1]["mixed"] == count - 1
+        assert first.rows[-3]["mixed"] == count - 1  # the last exchange admits every member
         truth = rounds_with_most(
             {owner.peer.id: rows[owner.name] + owner.rows for owner in network.owners}
         )

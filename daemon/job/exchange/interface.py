@@ -148,6 +148,10 @@ class PlansTurns(Protocol):
     def joint_partners(self) -> tuple[str, ...]:
         """After `encode`: the linked members with which this peer makes the next joint model."""
 
+    @property
+    def is_turn_begun(self) -> bool:
+        """Whether a partner that has this peer's joint model has begun the next turn."""
+
     def doubts(self, peer: str) -> bool:
         """Whether this neighbour alone is no reason to jump to its round."""
 
@@ -162,6 +166,7 @@ class NoPlan:
     turn = UNPLANNED
     warning = NO_MESSAGE
     joint_partners: tuple[str, ...] = ()
+    is_turn_begun = False
 
     def doubts(self, peer: str) -> bool:
         return False

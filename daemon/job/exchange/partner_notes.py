@@ -28,17 +28,23 @@ class PartnerNotes:
         # The notes of members that are lost, or have gone on. They still count for their exchange,
         # because some partners may have planned it with them.
         self._earlier: dict[str, Conditions] = {}
+        # The members that have sent a note since their daemon's start, also over an earlier link.
+        self.with_plan: set[str] = set()
+        self._recent_senders: set[str] = set()
         for peer in local.view.states():
             note = local.view.conditions(peer)
             if note and note.run == run and self._is_possible(peer, note):
                 self.newest[peer] = note
+                self.with_plan.add(peer)
 
     def has_heard(self, peer: str) -> bool:
-        """Whether a neighbour has sent any note."""
+        """Whether a neighbour has sent any note over its present link."""
         return peer in self.newest or peer in self.impossible
 
     def add(self, peer: str, note: Conditions) -> None:
         """Keep a neighbour's newest note."""
+        self.with_plan.add(peer)
+        self._recent_senders.add(peer)
         if peer in self.newest and self.newest[peer].round < note.round:
             self._earlier[peer] = self.newest[peer]
         if self._is_possible(peer, note):
@@ -47,6 +53,12 @@ class PartnerNotes:
         else:
             self.impossible.add(peer)
             self.newest.pop(peer, None)
+
+    def take_recent_senders(self) -> set[str]:
+        """Return the neighbours that have sent a note since the last call."""
+        senders = self._recent_senders
+        self._recent_senders = set()
+        return senders
 
     def _is_possible(self, peer: str, note: Conditions) -> bool:
         """Whether the note's turn follows the last round that its sender has announced or reported.

@@ -50,7 +50,7 @@ from daemon.job.state.waiting import MIN_RATE, WaitsForAll
 from gossipd.api.metrics import ExchangePlan
 from gossipd.messages import Message
 from learner.job.agreement import Agreement, History
-from learner.job.forms import Compressed, Whole
+from learner.job.forms import ChangesOfJoint, Compressed, Whole, form_in
 from learner.job.group_plan import Decision, decide, group_digest
 from learner.job.planning import MIN_MESSAGE_BYTES, Plan
 from learner.job.plans import (
@@ -150,6 +150,13 @@ class Planner:
         """The partners with which the last exchange has made a joint model."""
         return self._mixed_with if self.joint_partners else ()
 
+    @property
+    def is_turn_begun(self) -> bool:
+        """See `PlansTurns`."""
+        completed = self._local.progress.position.round
+        notes = [self._notes.newest.get(peer) for peer in self._sharing]
+        return any(note is not None and note.round - note.span == completed for note in notes)
+
     def doubts(self, peer: str) -> bool:
         """See `PlansTurns`."""
         has_just_mixed = self._is_with_all and peer in self._mixed_with
@@ -186,6 +193,7 @@ class Planner:
         self._notes.forget(peer)
         state = self._local.view.state(peer)
         if state is not None and state.life is State.STARTING:
+            self._notes.with_plan.discard(peer)
             self._history.on_restarted(peer)
             self.send_conditions([peer])  # so that its first turn is in step
 
@@ -253,10 +261,20 @@ class Planner:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
-        if not self._job.plan.is_fixed and self._all_speak(DAMPING_SINCE):
+        if (
+            not self._job.plan.is_fixed
+            and self._all_speak(DAMPING_SINCE)
+            and not self._has_holders()
+        ):
             await self.rates.probe(self._partners())
         if self._reference_digest is not None:
             self._publish_conditions(self._reference_digest)
+
+    def _has_holders(self) -> bool:
+        """Whether partners compress already. Their plan needs no probe of an entrant's lines, which
+        could cost more than the joint state."""
+        forms = (form_in(self._local.view.newest_form(peer)) for peer in self._partners())
+        return any(isinstance(form, ChangesOfJoint) for form in forms)
 
     def _turn_of_others(self, number: int) -> Turn | None:
         """Return the turn from round `number` towards the partners' next exchange, if known."""
@@ -443,7 +461,7 @@ class Planner:
                 }
                 # A partner with a plan sends conditions before it announces a message.
                 is_unplanned = any(
-                    local.view.has_announced(peer) and not notes.has_heard(peer)
+                    local.view.has_announced(peer) and peer not in notes.with_plan
                     for peer in partners
                 )
                 if is_unplanned or not self._all_speak(DAMPING_SINCE):
@@ -495,6 +513,11 @@ class Planner:
             last=self.decision,
         )
         pairs = unlinked_pairs(notes, me=me, unlinked=self._unlinked())
-        self._troubles.add(decision, wrong_rounds=self._notes.impossible, unlinked=pairs)
+        self._troubles.add(
+            decision,
+            training=self._notes.take_recent_senders(),
+            wrong_rounds=self._notes.impossible,
+            unlinked=pairs,
+        )
         local.progress.time_use.trouble = str(self.warning)
         return decision

@@ -17,6 +17,7 @@ RESTART = "its owner should restart gossipd, and check that machine's memory and
 WRONG_ROUND = "{} names rounds that it cannot be in, so exchanges do not wait for it"
 WRONG_TIMES = "{} reports a slowness that no partner has seen, so the plan ignores its times"
 DIFFERS = "{} keeps losing the joint model on which the others agree, so it is left out for now"
+MISSES = "{} trains, but keeps missing the exchanges of the others"
 TIE = "the joint models of {} keep differing, with no majority, so whole models are sent"
 TIE_REMEDY = "one of these machines or lines is faulty; their owners should restart gossipd"
 NO_LINK = "{} have no link to each other, so they do not mix, and a plan cannot compress"
@@ -30,16 +31,19 @@ class Troubles:
         self._local = local
         self._lasted = Counter[Message]()
         self._differed = Counter[str]()  # the exchanges since each member was a holder
+        self._missed = Counter[str]()  # the exchanges that it has missed since, although it trained
         self.warning = NO_MESSAGE
 
     def add(
         self,
         decision: Decision,
         *,
+        training: Collection[str],
         wrong_rounds: Collection[str],
         unlinked: Collection[tuple[str, str]],
     ) -> None:
-        """Update `warning` with one exchange."""
+        """Update `warning` with one exchange. The members `training` have begun a turn since the
+        last one."""
         local = self._local
         needed = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
         needed |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
@@ -52,25 +56,32 @@ class Troubles:
         self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in needed})
 
         lasting = [trouble for trouble in needed if self._lasted[trouble] >= needed[trouble]]
-        lasting += [self._about(peer, DIFFERS) for peer in self._differing(decision)]
+        self._count_outsiders(decision, {*training} - {*wrong_rounds})
+        for member in sorted(self._differed | self._missed):
+            if self._differed[member] >= LASTING:
+                lasting.append(self._about(member, DIFFERS))
+            elif self._missed[member] >= LASTING:
+                lasting.append(self._about(member, MISSES))
         lasting = lasting[:MAX_NAMED]
         remedies = dict.fromkeys(remedy for trouble in lasting for remedy in trouble.remedies)
         self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
 
-    def _differing(self, decision: Decision) -> list[str]:
-        """Return the members that keep differing. One that sits out may drift out of step, so its
-        count stays while its note is missing."""
-        local = self._local
+    def _count_outsiders(self, decision: Decision, training: set[str]) -> None:
+        """Count the exchange for each member that is no holder. One that sits out may drift out of
+        step, so its counts stay while its note is missing."""
         agreement = decision.agreement
         if agreement is not None:
-            self._differed.update(agreement.entrants | agreement.refused)
+            differing = agreement.entrants | agreement.refused
+            self._differed.update(differing)
+            self._missed.update(training - differing)
         elif not decision.sits_out:
             self._differed.clear()
-        for member in list(self._differed):
+            self._missed.clear()
+        for member in self._differed | self._missed:
             is_holder = agreement is not None and member in agreement.holders
-            if is_holder or not local.overlay.members.is_live(member):
+            if is_holder or not self._local.overlay.members.is_live(member):
                 del self._differed[member]
-        return sorted(member for member, count in self._differed.items() if count >= LASTING)
+                del self._missed[member]
 
     def _about(self, member: str, text: str) -> Message:
         return Message(text.format(self._local.name_of(member)), RESTART)

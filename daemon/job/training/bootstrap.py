@@ -54,6 +54,7 @@ from daemon.job.training import preparation
 from gossipd.messages import Message
 from learner.job import reasons
 from learner.job.forms import ChangesOfJoint, form_in
+from learner.job.plans import has_joint_model
 from learner.job.settings import Job
 from learner.protocol.messages import Bootstrap, Bootstrapped, Configured
 from learner.protocol.shared_memory import Payload
@@ -91,6 +92,7 @@ class Bootstrapper:
         goes_first: Callable[[str], bool],
         stage: Scope,
         counter: RoundCounter,
+        has_plan: Callable[[], bool],
     ) -> None:
         """`configured` and `tensors` are the learner's reply to the command Configure.
         `goes_first(peer)` returns whether that neighbour's model wins over this peer's, if both
@@ -100,6 +102,8 @@ class Bootstrapper:
         """The donors of the last model that replaced this peer's."""
         self._failed_downloads = 0
         self._goes_first = goes_first
+        self._job = job
+        self._has_plan = has_plan
         self._stage = stage  # shows in the status what this peer is doing
         self._counter = counter
         self._local = local
@@ -322,6 +326,10 @@ class Bootstrapper:
     def _holders_among(self, donors: Sequence[str]) -> list[str]:
         """Return the largest group of donors that share a plan's joint model, if there is one."""
         forms = {peer: form_in(self._local.view.newest_form(peer)) for peer in donors}
+        # Right after an absence, no announcement may have arrived yet.
+        if self._has_plan() and not any(map(self._local.view.has_announced, donors)):
+            count = len(self._local.overlay.graph.learners())
+            return list(donors) if has_joint_model(self._job, count) else []
         counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
         most_common = max(counts, key=counts.__getitem__, default=None)
         return [peer for peer in donors if forms[peer] == most_common]

@@ -56,6 +56,7 @@ from daemon.job.round.work import Work
 from daemon.job.scripts.last_complete import LastComplete
 from daemon.job.scripts.optimizers import ASK_S, OptimizerCheck
 from daemon.job.scripts.owners import RunOwners
+from daemon.job.state.messages import TrainState
 from daemon.job.state.round_result import RoundResult
 from daemon.job.training import preparation
 from daemon.job.training.bootstrap import (
@@ -202,6 +203,7 @@ class Loop:
             configured=configured,
             tensors=start.tensors,
             goes_first=first_weights.goes_first,
+            has_plan=setup.has_plan,
             counter=counter,
             stage=start.stage,
         )
@@ -291,10 +293,23 @@ class Loop:
         own_state = self._local.train_state()
         async with self._layout_errors():
             await self._bootstrapper.wait_for_neighbours(own_state)
+        await self._await_script_if_behind(own_state)
         await self._catch_up.start(own_state)
         if self._configured.continues:
             # From now on, this run does not need the earlier run's checkpoint.
             await self._checkpoints.save()
+
+    async def _await_script_if_behind(self, own_state: TrainState) -> None:
+        """After a restart, wait for the script before catching up with peers that train on. Their
+        model would be outdated when it attaches, and they would count on this peer too early."""
+        local = self._local
+        if not self._job.trains_script or not own_state.round:
+            return
+        states = map(local.view.state, self._bootstrapper.peers_to_follow(own_state, lead=1))
+        if any(state is not None and state.life.is_active for state in states):
+            script, _ = await self._learner.call(TellScript(""), ScriptTold)
+            if not script.is_attached and not script.has_ended:
+                await self._work.await_script(self._await_script)
 
     # A round.
 
@@ -376,7 +391,8 @@ class Loop:
         # With secure aggregation: there is no group with which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
-        if ready < self._job.peers_needed:
+        # Partners may have begun a turn before one was lost. Missing it would cost the joint model.
+        if ready < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
             reason = f"{ready} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
                 reason += f"; the model is on its way to {local.names_of(fetching)}"

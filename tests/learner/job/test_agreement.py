@@ -13,11 +13,11 @@ def exchange(history, agreement=None, *, round=1, in_reach="", mixed=""):
     history.after_exchange(agreement, round=round, trained_rounds=1, in_reach=in_reach, mixed=mixed)
 
 
-def entries_in(history, exchanges):
+def entries_in(history, exchanges, in_reach="bc"):
     entries = []
     for number in range(exchanges):
         is_refused = "c" in history.refused(is_last=False)
-        exchange(history, WITHOUT_C if is_refused else C_ENTERS)
+        exchange(history, WITHOUT_C if is_refused else C_ENTERS, in_reach=in_reach)
         if not is_refused:
             entries.append(number)
     return entries
@@ -32,6 +32,10 @@ def test_a_member_that_keeps_differing_enters_ever_more_rarely_until_it_is_mende
     for _ in range(FORGIVEN_AFTER):
         exchange(history, ALL)
     assert entries_in(history, 5) == [0, 3]
+
+
+def test_a_member_that_was_away_between_its_entries_is_not_put_off_for_longer():
+    assert entries_in(History(0), 10, in_reach="b") == [0, 3, 6, 9]
 
 
 @pytest.mark.parametrize(
