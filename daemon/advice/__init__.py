@@ -1,3 +1,10 @@
-"""Writes the texts that tell a peer's user how the training goes, what is wrong, and what to do
-about it.
+"""The texts that tell an owner how the training goes, what is wrong, and what to do about it.
+
+Start reading at `doctor`, which runs all checks, and at `headline`, which chooses the *headline*:
+the sentence with which a job's status begins. `consent_summary` and `consent` have what an owner
+reads before an approval.
+
+`node` is the whole running daemon. `job.local.progress` has the state of a job's training, and
+`progress.author` is the leader's name, or '' if this peer is the leader. A member entry has
+`learner` set if that member trains. A *collapse* is a sudden, large drop of the model's metrics.
 """

@@ -1,18 +1,7 @@
-"""Finds the members that are away or have expired certificates, and says how they can return.
+"""The doctor's findings on members that are away or have expired certificates.
 
-The results are shown by the *doctor* (`gossipctl doctor`), which lists problems with their
-remedies.
-
-Terms:
-- a `Finding` is the result of one check. Its `Message` has a text, and *remedies* that say what to
-  do;
-- an *issuer* is a member that may invite others and sign their certificates;
-- the *founder* is the member that created the network;
-- a *ticket* is a secret text with which a new peer joins the network;
-- a *relay* forwards the connections of members that cannot reach each other directly;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- a *former* member has been away for so long that the member table no longer lists it, but still
-  remembers it.
+A *former* member has been away for so long that the member table no longer lists it, but still
+remembers it.
 """
 
 from __future__ import annotations

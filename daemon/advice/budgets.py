@@ -1,15 +1,7 @@
-"""Tells the owner (the person who runs this peer) that the privacy budgets of several runs add up,
-and warns if nothing limits their sum.
+"""Tells the owner that the privacy budgets of runs add up, and warns if their sum has no limit.
 
-A *run* is one training of a job, and each new *version* of a job starts a run. A *private* run
-trains with differential privacy. Its *budget* is the ε that it may spend on the owner's records.
-The owner can set one limit for all jobs together.
-
-Terms:
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- the *tally* is this peer's count of how much it has trained in a run;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+A private run's budget is the ε that it may spend on the owner's records. The owner can set one
+limit for all jobs together.
 """
 
 from __future__ import annotations
@@ -38,7 +30,7 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         return NO_MESSAGE
     store = job.local.store
     # Count the other runs that have spent ε: those with recorded private steps, and those for which
-    # the owner has *declared* an ε, for example after a restore from a backup.
+    # the owner has declared an ε, for example after a restore from a backup.
     earlier_runs = {steps.run for steps in store.private_steps()} - {new_run}
     declared_elsewhere = {
         run: epsilon for run, epsilon in declared(store).items() if epsilon and run != new_run

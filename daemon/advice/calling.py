@@ -1,8 +1,7 @@
-"""Notifies the owner (the person who runs this peer) when something needs attention, by running the
-shell command in the setting `node.notify`.
+"""Runs the shell command in the setting `node.notify` when something needs the owner's attention.
 
-An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it. Its description
-is a `Finding`, the result of a check of `gossipctl doctor`.
+An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it. A finding
+describes it.
 
 Rules kept here:
 - the command runs once when an occasion has lasted for LASTS_S. It runs again only if the occasion

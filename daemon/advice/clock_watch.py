@@ -1,11 +1,11 @@
-"""Detect that this machine's clock is wrong, and warn the *owner* (the person who runs this peer).
+"""Detects that this machine's clock is wrong, and warns the owner.
 
-Certificates, tickets (invitations to the network) and signed jobs depend on the clock. If it is
-wrong by a day, the peer loses its links, and without this warning the owner would not know why.
+Certificates, tickets and signed jobs depend on the clock. If it is wrong by a day, the peer loses
+its links, and without this warning the owner would not know why.
 
 Rules kept here:
-- the clock is compared with the neighbours' clocks (`overlay.clocks`). If it is so far behind that
-  no link comes up, it is compared with the start of the peer's own certificate;
+- the clock is compared with the neighbours' clocks (`overlay.membership.clocks`). If it is so far
+  behind that no link comes up, it is compared with the start of the peer's own certificate;
 - the warning comes once, and only if the clock stays wrong, because NTP may be about to set it.
 """
 
@@ -30,15 +30,10 @@ SET_CLOCK = f"set it, or have the network set it ({shell.command('set clock')})"
 
 @dataclass(frozen=True, slots=True)
 class ClockState:
-    """The error of this machine's clock.
+    """The error of this machine's clock."""
 
-    - `ahead_s`: by how many seconds the clock is ahead; negative if it is behind, None if that is
-      unknown.
-    - `difference`: that error in words if it is too large; otherwise ''.
-    """
-
-    ahead_s: float | None
-    difference: str = ""
+    ahead_s: float | None  # negative if the clock is behind, None if that is unknown
+    difference: str = ""  # the error in words if it is too large; otherwise ''
 
     @property
     def problem(self) -> str:

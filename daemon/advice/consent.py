@@ -1,21 +1,11 @@
-"""Builds the details that a peer's *owner* (the person who runs it) reads before approving a job.
-They are shown in the terminal, and on the peer's web *page*. `terms` is the entry point.
+"""Builds the details that an owner reads before approving a job, in the terminal or on the page.
 
-The module also builds the arguments of `job.approve` (`what_was_read`), so that the owner approves
-only the members, data and code that were shown.
+`terms` is the entry point. Its details follow the short text of `consent_summary`. `what_was_read`
+builds the arguments of `job.approve`, so that the owner approves only the members, data and code
+that were shown.
 
-These details follow the short text of `consent_summary`. Most functions take an `answer`: the reply
-of the API method `job.show`. It may come from a daemon of an earlier release, so some keys may be
-missing.
-
-Terms:
-- *secure sums* are secure aggregation: others see only a sum of *masked* updates;
-- a *study* is a job that lists the institutions that take part, its *sites*. In a *closed* study,
-  only they get results;
-- *totals* are a study's exact sums over the records of all sites;
-- the *threshold* is the minimum number of records behind a shared statistic. A study can ask for a
-  lower threshold;
-- a *base* is a pretrained model.
+Most functions take an `answer`: the reply of the API method `job.show`. It may come from a daemon
+of an earlier release, so some keys may be missing.
 """
 
 from __future__ import annotations
@@ -138,8 +128,8 @@ def shown_members(answer: ShownJob) -> ApprovalParams:
 
 
 def open_threshold(answer: ShownJob) -> LowerThreshold | None:
-    """Return the study's request for a lower threshold, if the owner still has to decide on it;
-    otherwise None.
+    """Return the study's request for a lower threshold for small cells, if the owner still has to
+    decide on it; otherwise None.
     """
     request = answer.get("lower_threshold")
     return request if request and answer["unapproved"] and not request["is_too_late"] else None
@@ -208,7 +198,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     """Return the labelled lines that the owner is asked to approve, by the title of each section.
 
     `neighbours` is this peer's current number of neighbours. `on_page` selects the wording for the
-    web page.
+    page.
     """
     job = answer["job"]
     author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
@@ -288,7 +278,6 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
     if is_closed:
         return f"{what} after each round, to sites of the study"
     text = f"{what} after each round, to neighbours (now {neighbours})"
-    # A *plan* is the way of exchanging models that gossipd chooses for slow connections.
     if answer.get("mixes_with_all"):
         text = f"{what} after each round, to all members that train (above 16, to neighbours)"
     elif answer.get("has_plan"):
@@ -334,7 +323,7 @@ def _starting_weights(answer: ShownJob) -> str | None:
 
 def _base_lines(base: BaseDescription | None) -> Lines:
     """Describe the pretrained model. Only its files are verified; its licence and origin are claims
-    of the job's author.
+    of the leader.
     """
     if base is None:
         return []
@@ -405,7 +394,7 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
     """Say what has changed since the owner's last approval in this network; None if there was no
     such approval.
     """
-    # *Amendments* are a study's changes, already worded for an owner.
+    # `amendments` are a study's changes, already worded for an owner.
     if amendments := answer.get("amendments"):
         return " ".join(amendments)
     changes = answer.get("changes")
@@ -424,7 +413,7 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
 
 
 def _study_lines(study: dict[str, Any] | None) -> Lines:
-    """Describe the study. The author's texts are escaped and stay on one line each, so that they
+    """Describe the study. The leader's texts are escaped and stay on one line each, so that they
     cannot imitate other lines."""
     study = study or {}
     return [

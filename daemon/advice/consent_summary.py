@@ -1,26 +1,12 @@
-"""Builds the short text that an owner reads first when asked to approve a job: its warnings, and
-who gets what.
+"""Builds the short text that an owner reads first before an approval: warnings, and who gets what.
 
-The terminal and the peer's web page show these same sentences. The details from `consent.terms`
-follow in a collapsed section. The functions take an `answer`: the reply of the API method
-`job.show`. It may come from a daemon of an earlier release, so some keys may be missing.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
-  update;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on;
-- a *record* is one example in the owner's data, and the *outcome* is the column that is predicted;
-- a *closed* study gives results only to its sites. Any other job is *open*;
-- the *founder* has created the network, and the *leader* is another word for the author.
+The terminal and the page show these same sentences. The details from `consent.terms` follow in a
+collapsed section.
 
 `warnings` and `summary` are the entry points. Most other functions return one sentence, or '' if
-they have nothing to say. `job` is always the job's settings, as a dict of sections.
-`gossipd.api.approval.ShownJob` explains each key of `answer`.
+they have nothing to say. `answer` is the reply of the API method `job.show`, and `job` is the dict
+of settings in it. The reply may come from a daemon of an earlier release, so some keys may be
+missing.
 
 Rules kept here:
 - no sentence says that records stay secret, because models and totals can reveal them;
@@ -54,7 +40,7 @@ if TYPE_CHECKING:
 
 
 MAX_LISTED = 5  # the maximum number of columns or changes in a list: about one line of a terminal
-# The study's purpose is cut to this many characters, so that an author cannot bury the other
+# The study's purpose is cut to this many characters, so that a leader cannot bury the other
 # sentences.
 MAX_PURPOSE = 200
 # The settings that change when a study's sites change.
@@ -239,7 +225,7 @@ def _sum_sentences(sums: SecureSums | None) -> list[str]:
 
 
 def _totals(answer: ShownJob) -> str:
-    """Summarize what the study's totals (exact sums over all sites) can reveal."""
+    """Summarize what the study's totals can reveal."""
     if not answer.get("totals"):
         return ""
     job = answer["job"]
@@ -305,8 +291,7 @@ def _free_text(job: dict[str, Any]) -> str:
 
 def _changes(answer: ShownJob) -> list[str]:
     """Say what differs from the job that the owner approved last."""
-    # A study has *amendments*: its changes, already worded for an owner. REPEAT_KEYS are the
-    # settings that every repeat of a job changes, so they are not worth a mention.
+    # A study has `amendments`: its changes, already worded for an owner.
     if amendments := answer.get("amendments"):
         amended = set(answer.get("changed_keys", ())) - REPEAT_KEYS
         if "study.sites" in amended and amended <= SITE_KEYS:
@@ -371,7 +356,7 @@ def _use_of_data(answer: ShownJob) -> str:
 
 
 def _request(answer: ShownJob) -> str:
-    """Name the author, and quote its texts so that they cannot pass for gossipd's."""
+    """Name the leader, and quote its texts so that they cannot pass for gossipd's."""
     job = answer["job"]
     study = job.get("study", {})
     text = f"“{study.get('title') or job['name']}”"

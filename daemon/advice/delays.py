@@ -1,21 +1,7 @@
-"""Tells the owner what delays training: a peer without progress, a long wait, slower peers, or slow
-network connections (*lines*).
+"""Findings on what delays training: a stalled peer, a long wait, a straggler or a slow line.
 
-The functions return a `Finding`, as `gossipctl doctor` and the job's status show it: a text, with
-*remedies* that say what to do.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *author* of a job is the member that submitted it;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- a peer is *stalled* if its training makes no progress.
-
-`job.local` is the state that the job's tasks share. In it, `members.left_out` are the members that
-the rounds skip, `progress.waits.awaited` are those for which this peer waits now, and
-`progress.results.merged` is None until the final averaging after the last round begins.
+A peer is *stalled* if its training makes no progress. `progress.results.merged` is None until the
+merge begins.
 """
 
 from __future__ import annotations
@@ -123,7 +109,6 @@ def slower_peers(job: LocalJob) -> Finding | None:
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
     change = shorter_waits(job.posted.job)
-    # `author` is empty if this peer has submitted the job itself.
     leader = progress.author or "you"
     remedy = Remedy(f"to wait less, {leader} can submit the job with {change}", page="")
     message = Message(f"this peer {text}", remedy, page=f"this site {text}")

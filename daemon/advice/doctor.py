@@ -1,10 +1,4 @@
-"""Runs all checks of the *doctor*. The command `gossipctl doctor` shows their results: what is
-wrong at this daemon, and what to do about it.
-
-Each check yields `Finding` objects, which have a severity, a text and remedies. The checks
-themselves are in the neighbouring modules. `node` is the whole running daemon, and `job` is one of
-its training jobs.
-"""
+"""Runs all checks of `gossipctl doctor`."""
 
 from __future__ import annotations
 
@@ -36,7 +30,6 @@ def examine(node: Node, job: LocalJob) -> Iterator[Finding]:
         return
     if (other_daemon := duplicate(node)) is not None:
         yield other_daemon
-    # `about_job` adds the option --job to the suggested commands, where that is needed.
     yield from about_job(examine_job(node, job), job)
     yield membership(node)
     yield from examine_absent(node)

@@ -1,9 +1,7 @@
-"""Explains why this peer cannot open the links that it needs. `gossipctl doctor` shows these
-results, as `Finding` objects.
+"""The doctor's findings on why this peer cannot open the links that it needs.
 
-To *dial* is to open a connection. The *target* of a dial is either a member's id, or a bare address
-such as a *seed* (an address through which a peer joins the network). A *relay* is a member that
-forwards the connections of peers that cannot reach each other directly.
+The *target* of a dial is a member's id, or a bare address such as a *seed*, through which a peer
+joins the network.
 """
 
 from __future__ import annotations

@@ -1,11 +1,4 @@
-"""Defines the two forms of advice that the daemon gives to its user.
-
-- A `Finding` is the result of one check of `gossipctl doctor` (`daemon.advice.doctor`).
-- A `Headline` is the sentence with which a job's status begins.
-
-Both hold a `Message`: a text, and *remedies* that say what to do. Each text and remedy has one
-wording for the terminal, and can have another (`page=`) for the peer's web page.
-"""
+"""The two forms of advice: the `Finding` of a check, and the `Headline` of a job's status."""
 
 from __future__ import annotations
 
@@ -23,11 +16,9 @@ SEE_UPGRADING = Remedy("see gossipd manual upgrading", page="see Upgrading in th
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `subject` names what was checked, such as "disk", and `state` says
-    how serious the result is.
-    """
+    """The result of one check."""
 
-    subject: str
+    subject: str  # what was checked, such as "disk"
     state: Severity
     message: Message
 

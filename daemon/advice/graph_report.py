@@ -1,8 +1,7 @@
 """Computes the weights and the spectral properties of a mixing graph, for display.
 
-The *mixing graph* says which peers average their models with each other. It can change from round
-to round, and repeats after its *period*. A graph is given as `Rows`: for each peer, its partners
-with their weights. A weight of None is computed by a *rule* (Metropolis or uniform).
+A graph is given as `Rows`: for each peer, its partners with their weights. A weight of None is
+computed by the job's rule, Metropolis or uniform.
 
 The daemon runs this file as a separate process, which reads JSON from stdin, prints its answer and
 ends. The reasons are that numpy and networkx need 25 MB, and that the eigenvalues of a large graph

@@ -1,20 +1,8 @@
-"""Chooses the *headline* of the status: a short text that says how training goes at this peer, and
-what its owner can do about it (the *remedies*). A headline also has a *tone*: 'good', 'quiet'
-(neutral), or 'attention' (the owner should act).
+"""Chooses the headline of a job's status: how training goes, and what the owner can do about it.
 
-The most important thing comes first: this site's withdrawal, a collapse of the model (its metrics
-have dropped sharply), a serious finding of the doctor, a site that is missing from the finished
-model, and last the state of the job.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- the *doctor* is the command `gossipctl doctor`, which lists problems (*findings*) with their
-  remedies;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- a *base* is a pretrained model that a job builds on;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+The most important thing comes first: this site's withdrawal, a collapse of the model, a serious
+finding of the doctor, a site that is missing from the finished model, and last the state of the
+job.
 """
 
 from __future__ import annotations
@@ -175,8 +163,8 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
 def _job_headline(job: LocalJob) -> Headline:
     """Say what the job waits for, or else in which state it is. The first fitting case wins."""
     progress = job.local.progress
-    # This peer could train, but its member record says that it does not: the owner has left the
-    # network's first job. (`job.id` is '' for the first job.)
+    # This peer could train, but its member entry says that it does not: the owner has left the
+    # network's first job, whose `job.id` is ''.
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shell.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has left the job.", join))
@@ -314,7 +302,7 @@ def _while_training(job: LocalJob) -> Headline:
     # The model is not better than guessing either, but it is too early to expect that.
     if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
-    # `merged` is set during the averaging after the last round.
+    # `merged` is set during the merge.
     if progress.results.merged is not None:
         return Headline("good", MERGING)
     # The time per round is not known until a round is complete.

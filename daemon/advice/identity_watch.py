@@ -1,10 +1,7 @@
-"""Warns the user if another daemon uses this peer's identity (`overlay.duplicates` detects that).
+"""Warns the owner if another daemon uses this peer's identity (`overlay.membership.duplicates`).
 
 A peer's identity is the private key in its file `identity.pem`. Two daemons with the same key, as
 after a copy of the data directory, close each other's links. No other message would say why.
-
-`page=` gives a message's wording for the peer's web page. A *ticket* is the secret text with which
-a new peer joins.
 """
 
 from __future__ import annotations

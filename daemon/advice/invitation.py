@@ -1,10 +1,4 @@
-"""Writes the mail that invites a new participant to the network, and reads names back from such a
-mail when it is pasted in.
-
-`gossipctl invite --mail` and the peer's web page use it. The mail contains a *ticket*, the secret
-text with which a new peer joins. A *study* is a training job that lists the institutions that take
-part, its *sites*. The first site is the *founder*, who leads the study.
-"""
+"""Writes an invitation for `gossipctl invite --mail` and the page, and reads a pasted one."""
 
 from __future__ import annotations
 
@@ -122,7 +116,7 @@ def site_in(text: str, sites: Iterable[str]) -> str:
 
 
 def inviter_in(text: str) -> str:
-    """Return the site that a mail names as the study's founder, or ''. Nothing proves it."""
+    """Return the site that a mail names as the study's leader, or ''. Nothing proves it."""
     line = re.search(rf"^[> ]*{LED_BY}(.{{1,80}})$", text, re.MULTILINE)
     return line[1].strip() if line else ""
 

@@ -1,24 +1,6 @@
-"""Checks a training job for the *doctor*: whether this peer and the others train the job, and how
-well.
+"""The doctor's checks of a job: whether this peer and the others train it, and how well.
 
-The doctor is the command `gossipctl doctor`, which lists problems with their remedies
-(`daemon.advice.doctor` runs all checks). The headline of a job's status uses some of these checks
-too.
-
-Terms:
-- a `Finding` is the result of one check. Its `Message` has a text, and *remedies* that say what to
-  do;
-- `node` is the whole running daemon, and `job` is one of its jobs;
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- a *base* is a pretrained model that a job builds on;
-- a *collapse* is a sudden, large drop of the model's metrics;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- the *first* job is the job with which the network began; its `job.id` is ''. An *added* job came
-  later, and commands name it with `--job`;
-- a *matching* says how the columns of the owner's table correspond to the job's columns.
+The headline uses some of these checks too.
 """
 
 from __future__ import annotations
@@ -265,16 +247,16 @@ def collapsed(job: LocalJob) -> Iterator[Finding]:
 
 
 def no_better(job: LocalJob) -> Iterator[Finding]:
-    """Yield a finding if the model does not beat a baseline that ignores the inputs."""
+    """Yield a finding if the model does not beat the constant answer."""
     progress = job.local.progress
     if progress.shortfall:
-        # The model is either clearly "behind" the baseline, or the comparison is "unclear".
+        # The model is either clearly "behind" that baseline, or the comparison is "unclear".
         state: Severity = "problem" if progress.standing == "behind" else "note"
         yield Finding("model", state, progress.shortfall)
 
 
 def left_out(job: LocalJob) -> list[Finding]:
-    """Return a finding for each other member that does not train the job. The job's author also
+    """Return a finding for each other member that does not train the job. The leader also
     gets a finding for each slow member.
     """
     local = job.local
@@ -297,6 +279,7 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     train. In an added job, members choose whether they train, so they are lacking only while it
     waits.
     """
+    # Only an added job has an id.
     states_that_lack_members = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
     is_problem = (
         job.local.progress.state in states_that_lack_members and unapproved_members(job) is None
@@ -325,7 +308,7 @@ def _withheld_metrics(job: LocalJob) -> Iterator[Finding]:
 
 
 def _preprocessing_findings(job: LocalJob) -> Iterator[Finding]:
-    """Yield the neighbours that preprocess their data by an incompatible version.
+    """Yield the neighbours whose preparation has an incompatible version.
 
     There is nothing to report while this peer has no trained model, because it then adopts their
     version.

@@ -1,11 +1,4 @@
-"""Warns when a finished model was not trained on the data of some site. That site's own user is
-warned, and so is the *author*, who submitted the job.
-
-A *site* is an institution that takes part, and its *records* are its training examples. A *run* is
-one training of a job. It can continue the model of an earlier run, and then *inherits* that run's
-sites. A `Provenance` is something else: the signed evidence of which sites have trained a run's
-model. `page=` gives a message's wording for the peer's web page.
-"""
+"""Warns a site's owner, and the leader, if a finished model was not trained on that site's data."""
 
 from __future__ import annotations
 
@@ -29,13 +22,12 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
         return None
-    # A halted peer has no final model, so it uses the evidence that the others have sent. That has
-    # no hash until the run has ended at one of them.
+    # A halted peer has no final model, so it uses the provenance that the others have sent. That
+    # has no hash until the run has ended at one of them.
     provenance = job.provenance.current() if has_model else job.provenance.of_others()
     if not provenance.model_sha256:
         return None
     opening = "Training is finished" if has_model else "The others have finished"
-    # `progress.author` is the author's name, or '' if this peer has submitted the job.
     is_author = not progress.author
     # A peer in the state OFF is not meant to train. `is_in_model` returns None if it cannot tell.
     if progress.state is not State.OFF and is_in_model(job, provenance) is False:
@@ -80,14 +72,14 @@ def _missed(job: LocalJob, provenance: Provenance) -> list[str]:
 def _only_inherited(job: LocalJob, provenance: Provenance) -> list[str]:
     """Return the names of the sites whose data are in the model only through earlier runs.
 
-    The author is told about all such sites that are live. Any other user is told only about the own
-    site.
+    The leader is told about all such sites that are live. Any other owner is told only about the
+    own site.
     """
     local = job.local
-    # A *part* is one site's contribution. `provenance.sites` has the parts of this run, and
-    # `provenance.inherited` those of earlier runs.
+    # `provenance.sites` have trained in this run, and `provenance.inherited` in the earlier runs
+    # whose model it continues.
     trained = {part.key for part in provenance.sites}
-    # Claim nothing if sites may have trained without being named in the record.
+    # Claim nothing if sites may have trained without being named in the provenance.
     if not trained or unrecorded(provenance.gaps):
         return []
     me = local.overlay.my_id

@@ -1,9 +1,4 @@
-"""Checks this machine for the doctor: its clock, disk, stored data and packages.
-
-The *doctor* is the command `gossipctl doctor`, which tells the user what is wrong. Each check gives
-a `Finding`: a subject, a severity, and a message with remedies. `page=` gives a wording for the
-peer's web page. `node` is the whole running daemon.
-"""
+"""The doctor's checks of this machine: its clock, disk, stored data and packages."""
 
 from __future__ import annotations
 

@@ -1,21 +1,8 @@
-"""Checks this peer's identity, its membership and its connections for the doctor.
-
-The *doctor* tells the owner what is wrong (`gossipctl doctor`). Each check gives a `Finding`: a
-subject, a severity, and a message with remedies. A peer is *hidden* if others cannot dial it, as
-behind a NAT. They then reach it through a relay.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *relay* forwards the connections of members that cannot reach each other directly;
-- an *issuer* is a member that may invite others and sign their certificates;
-- the *founder* is the member that created the network;
-- a *ticket* is a secret text with which a new peer joins the network;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- `node` is the whole running daemon.
+"""The doctor's checks of this peer's identity, its membership and its connections.
 
 The overlay's `links` go to this peer's neighbours. `all_links` also has its links to relays, so it
-is empty only if this peer is connected to nobody. An *outbound only* peer dials others, and listens
-on no port. `node.signer` is None in a network without certificates.
+is empty only if this peer has no connection at all. An *outbound only* peer dials others, and
+listens on no port.
 """
 
 from __future__ import annotations

@@ -2,10 +2,6 @@
 
 Such a member cannot say so itself: it only sees that there is no job. So this peer concludes it
 from the member's version (`daemon.job.posting.member_versions`).
-
-A member's *protocol version* is a number that rises with the releases. The *learners* are the
-members that train. A network has a *first* job, whose `job.id` is '', and can have further jobs
-that members join one by one. `node` is the whole running daemon.
 """
 
 from __future__ import annotations
@@ -20,7 +16,9 @@ from overlay.wire.messages import PROTOCOL_VERSION
 
 
 def too_old(node: Node, job: LocalJob) -> dict[str, str]:
-    """Return the live learners whose release cannot read the job, each with the reason, by id."""
+    """Return the live members that train, but whose release cannot read the job, each with the
+    reason, by id.
+    """
     protocols = node.catalogue.versions.protocols()
     reason_by_protocol = {protocol: _reason(job, protocol) for protocol in set(protocols.values())}
     outdated = {
@@ -47,9 +45,7 @@ def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
 
 
 def _learners(node: Node, job: LocalJob) -> list[str]:
-    """Return the learners of this job, and the learners of the first job, which could join this
-    job.
-    """
+    """Return the live members that train this job, or train the first job and could join it."""
     records = (*node.overlay.members.live(), *job.local.overlay.members.live())
     return sorted({record.peer_id for record in records if record.learner})
 

@@ -1,15 +1,4 @@
-"""Builds the status *headline* (its first sentence) for problems with other peers: who is away, who
-does not train, and whose model harms this peer's.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- `job.local` is this peer's state in the job;
-- a `Headline` has a tone: "attention" if the owner should look at it, "quiet" if not;
-- an `Absence` is a member that is away, with the time at which it went.
-"""
+"""Headlines on other peers: who is away, who does not train, and whose model harms this peer's."""
 
 from __future__ import annotations
 
@@ -70,7 +59,7 @@ def concern(job: LocalJob) -> Headline | None:
     delay = hold_up(job)
     other_problem = as_sentences(delay.message) if delay else None
     progress = job.local.progress
-    # The rounds are over, and the peers only average their final models.
+    # The rounds are over, and the merge has begun.
     if progress.results.merged is not None:
         return Headline("attention", other_problem) if other_problem else None
     other_problem = other_problem or _left_out(job)
@@ -128,7 +117,7 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
                 ),
                 page=f"{name} trains on other columns than this site, or in another order.",
             )
-        if not own_state.has_body_of(state):  # the *body* is the model's frozen weights
+        if not own_state.has_body_of(state):
             return Message(
                 f"{name} has other frozen weights than this peer.",
                 Remedy(

@@ -1,18 +1,8 @@
-"""Builds the status *headline* (its first sentence) after the last round: how good the model is,
-and what the study has found.
+"""Headlines after the last round: how good the model is, and what a study has found.
 
-A study's *totals* are exact sums over all sites. A *collapse* is a sharp drop of the model's
-metrics. `progress.standing` compares the model with the constant answer, a baseline that ignores
-the inputs: it is 'ahead', 'unclear', 'behind', 'not yet' (too early to judge), or '' (not
-compared). `progress.shortfall` is the message if the model does not beat that baseline, and
-`progress.health.worse` is the message if it has got worse during the run.
-
-Terms:
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *held-out* records are used for evaluation, and not for training;
-- `job.extension` computes a study's totals and its result;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+`progress.standing` compares the model with the constant answer: it is 'ahead', 'unclear', 'behind',
+'not yet' (too early to judge), or '' (not compared). `progress.shortfall` is the message if the
+model does not beat that baseline, and `progress.health.worse` if it has got worse during the run.
 """
 
 from __future__ import annotations
@@ -28,17 +18,16 @@ from learner.job.merging import why_models_differ
 FEW_FOUND = 0.5
 BEST = "The best model is kept, too: gossipctl model export --best FILE."
 BEST_IS_KEPT = Remedy(BEST, page=f"The best model is kept, too: {ASK_OPERATOR} for it.")
-# These two remedies are not shown on the web page, which has the metrics and a button for the
-# model.
+# These two remedies are not shown on the page, which has the metrics and a button for the model.
 SAVE = Remedy("To save the model: gossipctl model export FILE.", page="")
 ALL_FIGURES = Remedy("All figures: gossipctl results.", page="")
 
 
 def study_headline(job: LocalJob) -> Headline | None:
-    """Return the headline with a study's result, or with how far its computation is. Returns None
-    if the job has no such result, or still trains.
+    """Return the headline with a study's answer, or with how far its computation is. Returns None
+    if the job has no such answer, or still trains.
 
-    The study's result is preferred to this site's own evaluation, because it rests on the records
+    The study's answer is preferred to this site's own evaluation, because it rests on the records
     of all sites.
     """
     progress = job.local.progress
@@ -50,7 +39,7 @@ def study_headline(job: LocalJob) -> Headline | None:
     trains = job.posted.job.trains  # false for a study that computes only statistics
     if trains and (progress.state is State.WAITING or stage.state == "none"):
         return None
-    # The *verdict* is the result in a few sentences. Without one, or if a user's script computes
+    # The *verdict* is the answer in a few sentences. Without one, or if a user's script computes
     # the statistics, only say how far the computation is.
     verdict = job.extension.verdict()
     if verdict is None or job.posted.job.statistics.script:
@@ -75,7 +64,6 @@ def beyond_totals(job: LocalJob) -> Message:
     study's totals. It is empty if there are none.
     """
     counted_sites = job.posted.job.study.expected if job.posted else ()
-    # The run's `record` lists the sites that have signed that they trained the model.
     trained = job.provenance.current().sites
     # Any member can take any name. So in a network with certificates, a member stands for a counted
     # site only if it is certified for that site.

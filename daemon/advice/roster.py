@@ -1,15 +1,6 @@
 """Tells the owner for which sites a study waits, and what to do about it.
 
-A *study* is a training job that lists the institutions that take part, its *sites*. The *roster* is
-that list, with each site's state (`Standing`). Its first site is the *founder*; the other sites are
-its *partners*.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *ticket* is a secret text with which a new peer joins the network;
-- in a *closed* study, only the listed sites train and get results;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- `progress.author` is the name of the member that submitted the job, or '' if this peer did.
+The roster's first site is the founder.
 """
 
 from __future__ import annotations
@@ -36,7 +27,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
     if progress.start.has_begun or not sites:
         return None
     sentence = f"The study waits for {in_words(sites)}."
-    is_certified = bool(me.chain)  # its chain of certificates; empty in a network without them
+    is_certified = bool(me.chain)  # false in a network without certificates
     # This peer is set up to train (`learner`), but no site of the roster has it as its peer.
     if is_certified and me.learner and all(s.peer != me.peer_id for s in progress.start.roster):
         return Message(sentence, NO_SITE)
@@ -54,10 +45,10 @@ def awaited_sites(job: LocalJob) -> Message | None:
 
 
 def disconnected(job: LocalJob) -> Message | None:
-    """Tell a partner that it cannot reach any other site. Returns None if it can, or if this peer
+    """Tell a site that it cannot reach any other site. Returns None if it can, or if this peer
     is the founder.
 
-    Partners usually reach each other through the founder. Without it they all seem absent, although
+    Sites usually reach each other through the founder. Without it they all seem absent, although
     they may be running.
     """
     roster = job.local.progress.start.roster

@@ -1,26 +1,14 @@
 """Explains to the owner what secure aggregation hides in a job, and what it does not.
 
-The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor (`gossipctl
-doctor`) all show these same sentences. The *owner* is the person who runs this peer. `page=` gives
-a wording for the peer's web page.
-
-Terms (`daemon.job.posting.approval_keeper` has the rules):
-- an *update* is the change that a member's training makes to the model in one round. With secure
-  aggregation, members see only the *sum* of the updates of a *group*;
-- a member *counts* if this peer's owner has approved it. A sum needs a minimum number of members
-  that count: the *smallest group*, which is the job's `peers_needed`;
-- the *origin* of an approval says how it came about: the owner approved, or was not asked. In the
-  second case the approval is *open* until the first sum, and members that arrive still count;
-- the *shown* members are those that an approval would name now;
+The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor all show
+these same sentences. `daemon.job.posting.approval_keeper` has the rules behind them:
+- a member *counts* if this peer's owner has approved it. The *smallest group* is the number of such
+  members that a sum needs, which is the job's `peers_needed`;
+- if the owner was not asked, the approval is *open* until the first sum, and members that arrive
+  still count;
 - an update *repeats* if each round covers about all records, so that training again gives the same
   values. Two sums that differ by one member then reveal that member's update;
 - a member has *departed* if it was in the last sum of such a job, and cannot be in the next.
-
-In the code, `job` is either the settings (`Job`) or the object that runs them at this peer
-(`LocalJob`). That object's `posted` is the submitted job, its `board` holds the owner's decision
-about it, and its `approval_keeper` keeps the approved members up to date. *Weights* are the model's
-parameters only in FIRST_WEIGHTS and in "fresh weights". Elsewhere, a member's *weight* is its
-factor in the sum.
 """
 
 from __future__ import annotations
@@ -131,8 +119,7 @@ def promises(
         sentences.append(GRADIENTS)
     if weighs_records(job):
         sentences += _warn_of_large_weights(records, me, smallest)
-    # If updates repeat, two sums that differ by one member reveal an update. Warn of that as a
-    # possibility before the first round, and as a fact afterwards.
+    # Warn of repeating updates as a possibility before the first round, and as a fact afterwards.
     if repeats_among is None:
         sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
@@ -150,7 +137,7 @@ def promises(
 def _warn_of_possible_repeats(job: Job) -> list[str]:
     """Warn that updates may repeat, judging by the job alone: the records are not read yet."""
     training = job.training
-    # Noise makes each update different. With a script, or with rounds of a fixed duration, the job
+    # Noise makes each update different. With a script, or with rounds by the clock, the job
     # does not tell how many records a round covers.
     if job.privacy.active or job.trains_script or training.round_s:
         return []
@@ -191,7 +178,7 @@ def described(job: LocalJob) -> SecureSums | None:
     approvals = local.approvals
     keeper = job.approval_keeper
     sums = local.progress.sums
-    shown = keeper.shown()
+    shown = keeper.shown()  # the members that an approval would name now
     # No member counts while this peer has not approved the job, refuses it, or does not train it.
     is_inactive = bool(job.board.unapproved or posted.refused) or not job.is_trained
     counting = frozenset() if is_inactive else approvals.current.members
@@ -208,6 +195,7 @@ def described(job: LocalJob) -> SecureSums | None:
     )
 
     # Say which members count, and why.
+    # The *origin* says how the approval came about: the owner approved, or was not asked.
     origin = OPEN if approvals.is_open else approvals.origin
     who_counts = "" if is_inactive else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
     if uncounted := keeper.uncounted():
@@ -268,7 +256,7 @@ def described_run(job: LocalJob, run: str, settings: Job) -> SecureSums | None:
 
 
 def described_draft(settings: Job) -> SecureSums | None:
-    """Like `described`, for a job that is not submitted yet, and so has no group."""
+    """Like `described`, for a job that is not submitted yet, and so has no sum group."""
     if not settings.privacy.secure_aggregation:
         return None
     return {

@@ -1,10 +1,4 @@
-"""Builds the messages that say that a site has declined a job, or has withdrawn from it.
-
-A *study* is a training job that lists the institutions that take part, its *sites*. The *owner* is
-the person who runs a site's peer, and the *founder* leads the study. A `Message` has a text and
-*remedies*, which say what to do. `page=` gives their wording for the peer's web page, in place of
-that for the terminal.
-"""
+"""Builds the messages that say that a site has declined a job, or has withdrawn from it."""
 
 from __future__ import annotations
 
@@ -57,7 +51,6 @@ def withdrawn_sites(job: LocalJob) -> Message | None:
             sentences.append(f"{', '.join(names)} {'have' if len(names) > 1 else 'has'} {kind}.")
 
     settings = job.posted.job
-    # `progress.author` is '' if this peer's owner has submitted the job.
     who = "The founder" if progress.author else "You"
     without = f"without {', '.join(kind_by_site)}"
     if len(settings.study.expected) - len(kind_by_site) < min_sites(settings):
