@@ -1,11 +1,7 @@
-"""Serves the HTTP path `/average` of the control API. With it, a program averages tensors with the
-programs at other members, like an all-reduce, and without a training job. This module checks the
-parameters and the limits that this peer's owner has set, and moves the tensors. `daemon.averaging`
-computes the mean.
+"""Serves the HTTP path `/average`, with which programs at several members average their tensors.
 
-Calls with the same *key* are averaged together. In a *masked* average, the members add random masks
-that cancel in the sum, so that nobody sees another's tensors. A *layout* is the tensors' names,
-shapes and dtypes. `node` is the running daemon.
+This module checks the parameters and the limits that this peer's owner has set, and moves the
+tensors. `daemon.averaging` computes the mean.
 
 Rules kept here:
 - a call is in the audit log before any member hears of it;
@@ -54,26 +50,21 @@ P = TypeVar("P")
 
 
 class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The parameters of the client's `Daemon.average`, as they arrive in the URL's query.
+    """The parameters of the client's `Daemon.average`, as they arrive in the URL's query."""
 
-    - `weight`: the weight of this peer's tensors in the mean.
-    - `min_peers`: how many members must call, including this peer.
-    - `timeout`, `grace`: in seconds. Once `min_peers` have called, others have `grace` to call too.
-    - `peers`: the names or ids of the members that may take part; None for all.
-    - `after`: the number of the mean from which the tensors were trained. If the key has had a
-      later mean, the call is late.
-    - `keep`: whether the daemon keeps the mean, so that others can fetch it later.
-    """
-
-    key: Key
-    weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0
+    key: Key  # calls with the same key are averaged together
+    weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0  # of this peer's tensors
+    # How many members must call, including this peer.
     min_peers: Annotated[int, msgspec.Meta(ge=1, le=MAX_MEMBERS)] = 2
     timeout: Timeout = TIMEOUT_S
+    # Once `min_peers` have called, others have this many seconds to call too.
     grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
-    peers: list[str] | None = None
-    masked: bool = False
+    peers: list[str] | None = None  # the names or ids of those that may take part; None for all
+    masked: bool = False  # whether secure aggregation is used
+    # The number of the mean from which the tensors were trained. If the key has had a later mean,
+    # the call is late.
     after: Annotated[int, msgspec.Meta(ge=0, le=MAX_AFTER)] | None = None
-    keep: bool = False
+    keep: bool = False  # whether the daemon keeps the mean, so that others can fetch it later
 
 
 class LookupParameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

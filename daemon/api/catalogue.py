@@ -1,18 +1,4 @@
-"""The control API's methods for a network with several jobs: list, add, join, leave and remove.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *catalogue* holds all jobs that this peer knows;
-- to *join* a job means to train it at this peer, and `Terms` are the owner's choices for that;
-- `node` is the running daemon.
-
-A job's `id` is empty for the first job, and its `posted` is the submitted version. An *order* is a
-command to all peers, from a member that may submit jobs. `page=` gives a message's wording for the
-peer's web page.
-"""
+"""The control API's methods for a network with several jobs: list, add, join, leave and remove."""
 
 from __future__ import annotations
 
@@ -62,7 +48,6 @@ async def add(
         added = await node.catalogue.add(parsed, terms)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
-    # Record the new run in the audit log.
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
     # Warn of settings that are allowed, but work badly.
@@ -131,7 +116,7 @@ def named(node: Node, name: str) -> LocalJob:
     (job_invalid).
     """
     matches = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
-    # If a new job has taken the name of a job whose author was revoked, prefer the new job.
+    # If a new job has taken the name of a job whose leader was revoked, prefer the new job.
     matches = [job for job in matches if not (job.id and has_revoked_author(job))] or matches
     # An id also finds a removed job, because its models are still stored here.
     if not matches and len(name) >= SHORT:
@@ -166,7 +151,7 @@ def _list_entry(job: LocalJob) -> ListedJob:
         for entry in local.overlay.members.live()
         if entry.learner and entry.peer_id not in local.progress.withdrawals
     ]
-    # In a closed study, only the members of its listed institutions (sites) train.
+    # In a closed study, only the members of its sites train.
     if posted.job.study.closed:
         site_members = local.sites.members_of_all(posted.job.study.sites)
         trainers = [peer for peer in trainers if peer in site_members]

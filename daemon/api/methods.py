@@ -1,12 +1,8 @@
-"""Collects all JSON-RPC methods of the control API, for calls, for `rpc.discover` and for the
-documentation. A method is a function with the decorator `@method` (`daemon.control.declaring`).
+"""Collects the control API's methods, for calls, for `rpc.discover` and for the documentation.
 
-The methods come from two packages: `daemon.api` (the *core*), and the optional `gossipd_study.api`,
-which is for studies among institutions. The second is imported only when a client asks for a method
-that the core lacks, so a daemon that only trains does not load it.
-
-`Node` is the running daemon, and `LocalJob` is one of its training jobs. A network has a *first*
-job, whose id is '', and can have *added* jobs.
+A method is a function with the decorator `@method` (`daemon.control.declaring`). The methods come
+from `daemon.api`, and from the optional `gossipd_study.api`. The second is imported only when a
+client asks for a method that the core lacks, so a daemon that only trains does not load it.
 """
 
 from __future__ import annotations

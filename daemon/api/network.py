@@ -1,19 +1,4 @@
-"""The control API's methods about membership: revoking members, appointing deputies, and changing
-this peer's key.
-
-Terms:
-- the *founder* has created the network, and holds the key of its certificate *authority*;
-- an *issuer* is a member that may invite others and sign their certificates;
-- a *deputy* has a copy of the authority's key, and can take over if the founder is lost;
-- a *job* is the settings with which all peers train, and its *author* is the member that submitted
-  it. A network has a *first* job, and can have *added* jobs;
-- `node` is the running daemon. Its `signer` is None in a network without certificates.
-
-A *revocation* is a signed statement that excludes a member for good. A member's `entry` is its
-signed entry in the member table, with its certificate `chain`. A job's `posted` is its submitted
-version, and a *run* is one training of it. ε is the privacy budget that a run with differential
-privacy spends.
-"""
+"""The control API's methods that revoke members, appoint deputies, and change this peer's key."""
 
 from __future__ import annotations
 
@@ -117,8 +102,8 @@ def _text_on_added_jobs(node: Node, revoked: str) -> str:
 
 
 async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
-    """Submit the network's first job again if its author was revoked, because new members do not
-    accept a job from a revoked author.
+    """Submit the network's first job again if its leader was revoked, because new members do not
+    accept a job from a revoked leader.
 
     The result has the name of the new run as `submitted`. If nothing was submitted, that is '', and
     a `warning` says why the job could not be.
@@ -129,8 +114,8 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     # A new run with differential privacy would spend more of the budget.
     if first.posted.job.privacy.active:
         return {"submitted": "", "warning": NEW_BUDGET}
-    # Submitting the job would approve it without the user's consent. The same holds for its request
-    # to share figures that rest on fewer records (`asked_threshold`).
+    # Submitting the job would approve it without the owner's consent. The same holds for its
+    # request for a lower threshold for small cells.
     if first.board.unapproved or asked_threshold(first.posted.job):
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:

@@ -1,15 +1,4 @@
-"""The control API's methods for the daemon itself: its identity and status, its diagnosis of
-problems, stopping it, and its events.
-
-`node` is the running daemon, and `job` is the training job that the client means. The *overlay* is
-the peer-to-peer network. The *headline* is one sentence that tells the user what is going on.
-`gossipd.api` explains each key of the results.
-
-A *site* is the institution that a peer's certificate names. A *deputy* has a copy of the founder's
-key, and can take over. `node.signer` is None in a network without certificates. A job's `posted` is
-its submitted version, its `base` is its pretrained model, and its `board` holds the owner's
-approval or *withdrawal* (the decision not to take part).
-"""
+"""The control API's methods for the daemon itself: its status, doctor and events, and its stop."""
 
 from __future__ import annotations
 
@@ -107,7 +96,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
-        # The jobs that were added beside the network's first job, whose `id` is empty.
+        # The added jobs. The first job's `id` is empty.
         "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {

@@ -1,15 +1,6 @@
-"""The control API's methods for the *overlay* (the peer-to-peer network): list its members,
-describe its graphs, join it and leave it.
+"""The control API's methods that list the overlay's members, describe its graphs, join and leave.
 
-Terms:
-- the *mixing graph* says who averages models with whom;
-- a *ticket* is a secret text with which a new peer joins the network;
-- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
-- a member's *record* is its signed description, with its name, addresses and certificate chain;
-- a *site* is an institution, and a job's *roster* lists the sites that take part;
-- `node` is the running daemon, and `job` is the training job that the client means. `node.overlay`
-  has the whole network, and `job.local.overlay` is that job's view of it;
-- `node.signer` is None in a network without certificates, whose links are *plain* (unencrypted).
+`node.overlay` has the whole network, and `job.local.overlay` is one job's view of it.
 """
 
 from __future__ import annotations
@@ -150,7 +141,7 @@ def _member(
     has_known_links = entry.peer_id in overlay.links or entry.peer_id == overlay.my_id
     # The state of its training, as a neighbour has reported it.
     state = job.local.view.state(entry.peer_id)
-    # The member's record in this job says whether it trains (`learner`), and on which part of a
+    # The member's entry in this job says whether it trains (`learner`), and on which part of a
     # shared data set. There, parts count from 0, and -1 means none.
     job_entry = job.local.overlay.members.get(entry.peer_id) or entry
     certificate = _certificate(entry)
@@ -226,9 +217,8 @@ async def topology(
     round_number = round or job.local.progress.position.round + 1
     posted = job.posted
     weights_rule = posted.job.gossip.mixing if posted is not None else "metropolis"
-    # A graph may change from round to round, and repeats after `period` rounds. A round's *phase*
-    # is its index within the period. The spectral gap of a whole period is computed only for small
-    # graphs.
+    # A round's *phase* is its index within the period. The spectral gap of a whole period is
+    # computed only for small graphs.
     period = job_graph.topology.period if which == "mixing" else 1
     wanted_phase = (round_number - 1) % period
     phases = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (wanted_phase,)
@@ -369,7 +359,6 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
         raise _not_joined(message, outcome="unreachable", why="away") from None
     except Unreachable as error:
         raise _not_joined(str(error), outcome="unreachable") from None
-    # The daemon builds a new `Node` with the new certificate: the successor.
     node.restart()
     successor = await node.successor()
     return {"peer": await successor.first_neighbour(), "network": ticket.network}

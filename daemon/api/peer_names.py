@@ -1,6 +1,6 @@
-"""Finds the member that a client of the control API means by a `peer` parameter, such as a name or
-the beginning of an id. `daemon.member_names` has the rules; this module converts its errors to
-those of the API.
+"""Finds the member that a `peer` parameter means, and raises the API's error if there is none.
+
+`daemon.member_names` has the rules.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """The control API's methods for relays: adding, listing and removing them.
 
-A *relay* is a member that trains nothing, and only forwards the connections of members that cannot
-reach each other directly. At its start it prints a one-time *code*. With that code, the network's
-*founder* or an *issuer* (a member that may sign certificates) adds it. `node` is the running
-daemon.
+At its start, a relay-only member prints a one-time code, with which an issuer adds it.
 """
 
 from __future__ import annotations
@@ -96,7 +93,6 @@ async def remove(
     if relay not in table.relays:
         raise refused(f"{peer[:64]!r} is no relay; to list them: gossipctl relay")
     revoked = await revoke(node, relay, "the relay was removed")
-    # `is_hidden` means that most other members cannot dial this peer.
     is_last = node.overlay.is_hidden and not any(map(table.is_live, table.relays))
     return {"removed": relay, "name": revoked["name"], "warning": LAST if is_last else ""}
 

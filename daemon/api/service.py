@@ -1,9 +1,6 @@
-"""Starts the daemon's control API. It opens the listeners (the Unix socket, and the TCP port if one
-is configured), and gives each request the JSON-RPC methods of the current `Node`.
+"""Starts the control API: opens its listeners, and gives each request the current node's methods.
 
-A `Node` is the daemon's state as a member of one network. It is replaced when the daemon changes
-its key or its network, while the listeners stay open. A *job* is one training with its settings; a
-peer can have several.
+The node is replaced when the daemon changes its key or its network, while the listeners stay open.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Moves the tensors of a call of `average` from the calling program to this daemon, and moves the
-mean back. (`average` is like an all-reduce among the members of the network.)
+"""Moves the tensors of a call of `average` from the caller to this daemon, and the mean back.
 
 There are two ways:
 - `POST /average` has a whole safetensors file as its body, and so has the answer;

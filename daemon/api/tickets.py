@@ -1,19 +1,4 @@
-"""The control API's methods for tickets: making, listing and cancelling them.
-
-Terms:
-- a *ticket* is a secret line of text with which a new peer joins the network. It contains addresses
-  at which the network can be reached;
-- the network's *founder* and its *issuers* may invite others. Their *registrar* makes and checks
-  tickets;
-- a *site* is an institution that takes part in a study. A ticket can be for one site;
-- a *relay* forwards the connections of members that cannot reach each other directly;
-- `node` is the running daemon. It restarts to open a port, and `node.successor()` is then the new
-  node. Its address is NOWHERE while it does not listen.
-
-An *outbound only* peer dials others, and never listens. A *private* address works only in a local
-network. `page=` gives a message's wording for the peer's web page, in place of that for the
-terminal.
-"""
+"""The control API's methods for tickets: making, listing and cancelling them."""
 
 from __future__ import annotations
 
@@ -185,7 +170,7 @@ async def _with_open_port(node: Node, *, remote: bool) -> Node:
     says that the newcomer is on another machine. Raises RpcError.
     """
     address = node.overlay.address
-    if address == NOWHERE:
+    if address == NOWHERE:  # it does not listen
         if node.config.overlay.outbound_only:
             return node
         # A daemon that `gossipd open` has started does not listen yet.

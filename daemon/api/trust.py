@@ -1,8 +1,8 @@
-"""The control API's methods with which the user who runs this peer decides whom and what to trust.
+"""The control API's methods with which the owner decides whom and what to trust.
 
-`train.block` excludes another peer from this peer's training. `train.allow` lets training jobs,
-which other members may have submitted, use code or data on this machine. Both decisions hold for
-all jobs of this peer. `node` is the running daemon, and its `catalogue` holds the jobs.
+`train.block` excludes another peer from this peer's training. `train.allow` lets jobs, which other
+members may have submitted, use code or data on this machine. Both decisions hold for all jobs of
+this peer.
 """
 
 from __future__ import annotations

@@ -1,20 +1,11 @@
-"""Finds and deletes the copies that gossipd has made of a user's data. This is offered when that
-user (the peer's *owner*) withdraws from a training job.
-
-Terms:
-- a *record* is one example in the data, such as a table's row;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- an *upload* is a data file that the owner has chosen on the daemon's web page;
-- *features* are the cached outputs of a pretrained model for the owner's records;
-- a *draft* is a job that is still being planned, and has not been submitted;
-- the *store* is the daemon's database.
+"""Finds and deletes the copies that gossipd has made of the data, when their owner withdraws.
 
 Rules kept here:
-- everything from which the values of records can be recovered counts as a copy: uploads, features,
-  and hashes of records;
+- everything from which the values of records can be recovered counts as a copy: files that were
+  uploaded on the page, the cached features of a base, and hashes of records;
 - only files that gossipd has named itself are deleted, so the owner's own files never are;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
-  for a job that is a draft or not joined;
+  for a job that is not submitted or not joined;
 - the hashes are used to compare the records of later totals with those of earlier totals. So if any
   totals were sent, the deletion is noted in the store before the hashes are deleted.
 """
@@ -53,30 +44,25 @@ HASHES = "the hashes of your records, from which their values can be read back"
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A folder with records, or with something equally sensitive.
-
-    - `description`: what the folder is, in words for the owner.
-    - `action`: what the audit log calls its deletion.
-    - `needed_by`: for an upload, the ids of the jobs that will need it.
-    - `chosen_for`: for an upload, the ids of the jobs for which the owner is choosing it right now.
-    """
+    """A folder with records, or with something equally sensitive."""
 
     folder: Path
-    description: str
-    action: str
+    description: str  # in words for the owner
+    action: str  # what the audit log calls its deletion
+    # For an upload: the ids of the jobs that will need it, and of those for which the owner is
+    # choosing it right now.
     needed_by: frozenset[str] = frozenset()
     chosen_for: frozenset[str] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class Copies:
-    """The result of `find_copies`. `folders` and `hashes` (files) can be deleted, because no other
-    job uses them. `stays` has sentences that tell the owner what is not deleted.
-    """
+    """The result of `find_copies`."""
 
+    # These folders and files can be deleted, because no other job uses them.
     folders: list[Copy]
     hashes: list[Path]
-    stays: list[str]
+    stays: list[str]  # sentences that tell the owner what is not deleted
 
     @property
     def descriptions(self) -> list[str]:
@@ -89,7 +75,7 @@ class Copies:
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
     """Sort the copies into those that can be deleted and those that stay."""
-    # `posted` is a job's submitted version, and `catalogue.shown()` lists only submitted jobs.
+    # `catalogue.shown()` lists only posted jobs.
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     other_jobs = [
         other
@@ -150,8 +136,7 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
     """Delete the hashes from the databases, and then their files. The files go last, so that after
     a failure the next attempt still finds them and tries again.
     """
-    # Hashes of the records that the owner has approved are also in the databases, as *digests*
-    # (sums of hashes).
+    # The databases also have digests (sums of hashes) of the records that the owner has approved.
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
         # `last_group` names the sites of a job's last totals. Both changes delete the digests;

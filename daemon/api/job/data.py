@@ -1,16 +1,7 @@
-"""The control API's methods with which the peers agree on how to standardize the numeric columns of
-a table.
+"""The control API's methods with which peers agree on how to standardize a table's numeric columns.
 
-A column's *scale* is its typical value and its spread. Each *owner* (the person who runs a peer)
-may share rounded *figures*, the means and spreads of its own data. The job's author then submits
-the job again with the combined scale.
-
-A *job* is the settings with which all peers train, and `posted` is its current, submitted version.
-A *run* is one training of it. The figures travel as *notices*, signed messages to all members.
-
-`job` is usually the `LocalJob` that runs a job at this peer. A *record* is one row of the table. A
-job is *private* if it has differential privacy. A *withdrawal* is the owner's decision not to take
-part in the job.
+A column's *scale* is its typical value and its spread. Each owner may share the rounded means and
+spreads of its own data, in a notice. The leader then submits the job again with the combined scale.
 """
 
 from __future__ import annotations

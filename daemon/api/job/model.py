@@ -1,15 +1,8 @@
-"""The control API's methods that evaluate, export, gather and import models. They work on the model
-that is being trained, and on the checkpoints of earlier runs.
+"""The control API's methods that evaluate, export, gather and import models.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- `job` is a training job at this peer, and `job.run` names its current run;
-- a *saved run* is a run with a checkpoint on disk;
-- besides its last model, a run can keep its *best* model, and its *last complete* model, the last
-  one that all participants have trained.
+They work on the model that is being trained, and on the checkpoints of earlier runs. Besides its
+last model, a run can keep its best model, and its *last complete* model: the last one that all
+participants have trained.
 """
 
 from __future__ import annotations
@@ -125,7 +118,7 @@ async def export(
     elif best:
         exported = await _export_kept(job, target, run, BEST_FILE)
     exported = exported or await _export_last(job, target, run)
-    # Add the run's provenance (its *record*) and this member's signature to the file.
+    # Add the run's provenance and this member's signature to the file.
     provenance = await provenance_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
@@ -275,7 +268,7 @@ async def _gather(
     local = job.local
     posted = job.posted
     assert posted is not None
-    # A new job has arrived, whose code the user may not have approved yet.
+    # A new job has arrived, whose code the owner may not have approved yet.
     if posted.run != run.run:
         message = "the network has another job now; try again when it trains"
         raise RpcError(Code.NOT_TRAINING, message)

@@ -1,31 +1,10 @@
-"""The control API's methods for the job itself: show, approve and submit it, and pause, stop or
-resume it at all peers (an *order*).
+"""The control API's methods that show, approve and submit a job, and pause, stop or resume it.
 
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- a job is *posted* when it has been submitted to the network. The *board* holds the posted job, and
-  the owner's approval of it;
-- a job may *bring code*, which the owner has to read before approving it;
-- the *template* of a job for training scripts is the job as its author wrote it; later runs are
-  made from it;
-- a *record* is one example in the data. Before some runs, the *learner* (the PyTorch process)
-  compares the records with those of earlier runs. If only a few differ, the results could reveal
-  them, so the owner is asked;
-- a *secure sum* adds the updates of a group of members, so that nobody sees a single update;
-- a *study* is a job that names the institutions that take part, its *sites*;
-- a *withdrawal* is the owner's decision to decline a job, or to stop taking part in it;
-- the *threshold* (`least_records`) is the fewest records on which a shared figure may rest.
+An *order* pauses, stops or resumes the job at all peers. A job may bring code, which the owner has
+to read before approving it.
 
-`job` usually is a `LocalJob`, the object that runs a job at this peer; the settings are a `Job`.
-These parts of a `LocalJob` are used here:
-- `spreader` stores the job and the approval, and passes the job on to neighbours;
-- `extension` adds the work of a study, such as the comparison of records;
-- `defaults` knows which algorithm gossipd has chosen for a script's job that names none;
-- `approval_keeper` knows which members could be in a secure sum.
-
-`page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+Before some runs, the learner compares the owner's records with those of earlier runs. If only a few
+differ, the results could reveal them, so the owner is asked.
 """
 
 from __future__ import annotations
@@ -163,7 +142,7 @@ async def show(
 
 
 def _written_length(job: LocalJob, template: Job) -> WrittenLength:
-    """Return the number of rounds and steps as the job's author wrote them in the template."""
+    """Return the number of rounds and steps as the leader wrote them in the template."""
     length = written_length(template)
     return {
         "rounds": length.get("rounds"),
@@ -195,7 +174,7 @@ async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
 
 def unposted(settings: Job, config: Config) -> ShownJob:
     """Describe settings in the form of `job.show`, as if they were a first version that has no
-    author, no code, no secure sums and nothing to approve.
+    leader, no code, no secure sums and nothing to approve.
     """
     return {
         "name": settings.name,
@@ -307,8 +286,7 @@ async def approve(
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
     await _check_code_was_read(job, posted.job, code)
-    # A *standing* approval also covers later jobs. It is kept if the owner was asked only because
-    # the records have changed.
+    # A standing approval is kept if the owner was asked only because the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
     stays_standing = asks_only_for_data and job.board.approval.covers_later_jobs
     # Likewise, keep a lower `least_records` that the owner has approved for this run. `lowered_for`
@@ -524,7 +502,7 @@ def check_company(job: LocalJob, settings: Job) -> None:
 async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
     """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
     # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
-    # meanwhile. Pinning a pretrained model (listing the hashes of its files) may even take minutes,
+    # meanwhile. Pinning a base may even take minutes,
     # so a daemon that stops abandons the thread.
     parsed = await trio.to_thread.run_sync(
         _parse_job, job, toml, config.bases_dir, abandon_on_cancel=True

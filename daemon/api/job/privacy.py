@@ -1,17 +1,8 @@
-"""The control API's methods for privacy. They show what this peer has sent and what others can
-learn from it, and they correct the count of the spent privacy budget.
+"""The control API's methods that show what this peer reveals, and correct its spent privacy budget.
 
-Terms:
-- a *record* is one example in the data, such as a table's row;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *store* is the daemon's database on disk;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- ε is the privacy budget of differential privacy. The daemon counts the private training steps, and
-  computes the spent ε from them;
-- *declared* ε is what the owner says was spent besides the counted steps, for example between a
-  backup and its restore;
-- the *meter* measures how much this peer's messages reveal about single records.
+The daemon counts the private training steps, and computes the spent ε from them. *Declared* ε is
+what the owner says was spent besides these steps, for example between a backup and its restore. The
+*meter* measures how much this peer's messages reveal about single records.
 """
 
 from __future__ import annotations
@@ -112,7 +103,7 @@ async def sent(
         member_entry = members.get(entry.peer)
         # An invited person who was shown the job before joining is listed by the invitation ticket.
         ticket_label = entry.peer if entry.peer.startswith(TICKET) else ""
-        # Prefer the name of the site (institution) that the peer has or once had.
+        # Prefer the name of the site that the peer has or once had.
         name = sites.ever_of(entry.peer) or (
             ticket_label if member_entry is None else sites.name_in(member_entry)
         )

@@ -1,35 +1,21 @@
-"""The control API's methods that submit the current job again with changes: `job.begin` lets a
-study begin without some of its sites, and `job.repeat` trains it anew.
+"""The control API's methods that submit the current job again with changes.
 
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *record* is one example in the data, such as a table's row;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- a *study* is a job that lists the institutions that take part, its *sites*. That list is its
-  *roster*;
-- a job is *posted* when it has been submitted to the network;
-- a *secure sum* adds the updates of a group of members, so that nobody sees a single update;
-- an *experiment* is a series of runs of a user's training script. Only a job that belongs to one
-  has an `experiment.number` above 0.
-
-`study.sites` is the roster as the job's settings have it, `study.without` are the sites that the
-study begins without, and `study.expected` are the others. `progress.start.roster` has each site's
-present state. `job` is the `LocalJob` that runs a job at this peer, and `settings` is its `Job`.
+`job.begin` lets a study begin without some of its sites, and `job.repeat` trains it anew.
+`study.sites` is the roster, `study.without` are the sites that the study begins without, and
+`study.expected` are the others. Only a job that belongs to a script's experiment has an
+`experiment.number` above 0.
 
 Rules kept here:
 - a repeat gets another seed. So it is a new training, even if it continues from the last model, and
-  the owners are asked once for approval. With the same seed, a secure sum in another group would
+  the owners are asked once for approval. With the same seed, another sum group would
   begin with the same weights and nearly the same updates, and each peer refuses that
   (`learner.sums.repeats`);
 - `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is
   never reduced to one site;
 - only a job that may run at this peer can be posted again, because posting makes this peer its
-  author, and an author's job needs no approval. An author who has withdrawn from the job can still
-  post it for the others, and stays withdrawn;
-- a repeat counts as its author's approval of the author's present records
+  leader, and a leader's own job needs no approval. A leader that has withdrawn from the job can
+  still post it for the others, and stays withdrawn;
+- a repeat counts as the leader's approval of its own present records
   (`gossipd_study.totals.approved_records`). That still holds if the repeat then begins without some
   sites;
 - a repeat is possible while the owner has not answered a question about changed records. The new
@@ -60,7 +46,7 @@ from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals
 from learner.schema import suggestion
 
-# The database's key for the sites that this owner has dropped by name.
+# The store's key for the sites that this owner has dropped by name.
 EXCLUDED_KEY = "excluded_sites"
 NO_ROSTER = Message(
     "the job has no roster (study.sites), so it waits for no site",
@@ -113,7 +99,7 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
         )
     left_out = tuple(site for site in study.sites if site in (*names, *study.without))
     changed = _for_sites(settings, replace(study, without=left_out))
-    # With too few sites, the totals are sent without the random masks that hide each site's part.
+    # With too few sites, the totals are sent without masks.
     loses_masks = has_plain_totals(changed) and not has_plain_totals(settings)
     # Owners are asked again for a lower `min_peers`, for totals without masks, and for totals over
     # other sites than the last time, because the difference could reveal one site's part.
@@ -150,8 +136,8 @@ async def repeat(
     local = job.local
     settings = posted.job
     study = posted.job.study
-    # In an experiment, go back to the *template*, the job as its author wrote it. All runs then
-    # begin anew when the script is started again.
+    # In an experiment, go back to the template. All runs then begin anew when the script is started
+    # again.
     if settings.experiment.number:
         if continues:
             raise refused(NO_LAST_MODEL)
@@ -261,14 +247,14 @@ def with_site(job: LocalJob, site: str) -> Job:
 
 
 def may_post_again(job: LocalJob) -> bool:
-    """Whether the owner has approved the current job, or is its author and has withdrawn."""
+    """Whether the owner has approved the current job, or is its leader and has withdrawn."""
     board = job.board
     return not board.unapproved or (bool(board.withdrawal) and board.own_run == job.run)
 
 
 def _posted(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
     """Return the current job. Raises RpcError unless this peer's owner may post it again as its
-    author.
+    leader.
 
     With `compares_anew`, an open question about changed records is no obstacle, because the new run
     compares the records again.

@@ -1,22 +1,8 @@
-"""The control API's methods that list a job's runs, add final metrics to a run, and list or delete
-checkpoints.
+"""The control API's methods that list runs, add final metrics, and list or delete checkpoints.
 
-These methods use only what this peer has stored, so they need neither the user's approval of the
-job nor another peer. This package describes the runs of training scripts, and `gossipd_study`
-describes all other runs.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
-  folds of a cross-validation;
-- a *saved* run has a checkpoint on disk;
-- a script's run is a *row* in the table of runs, and may span several versions of the job.
-
-`job` is the `LocalJob` that runs a job at this peer, and `job.posted` is the submitted job, or
-None. A run's *answer* is its result for the user. A *base* is a pretrained model that a job builds
-on. The *store* is the daemon's database.
+These methods use only what this peer has stored, so they need neither the owner's approval of the
+job nor another peer. A script's run is a *row* in the table of runs, and may span several versions
+of the job. `gossipd_study` describes all other runs.
 """
 
 from __future__ import annotations

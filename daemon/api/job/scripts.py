@@ -1,20 +1,10 @@
-"""The control API's methods by which a training script finds out which run it should train
-(`daemon.job.scripts` has the logic).
+"""The control API's methods by which a script finds out which run it should train.
 
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- an *experiment* is all runs with one *config*, which is the hyperparameters that the script gets
-  from `gossipd.config`;
-- the script at the peer that submitted the job *leads*: it chooses the config, and submits each
-  run. The other scripts follow;
-- a script *attaches* to a run in order to train it, or to get its final model if the run has ended;
-- a *missed* run has ended without this peer.
+`daemon.job.scripts` has the logic. The leader's script chooses the config and submits each run, and
+the other scripts follow. A script attaches to a run in order to train it, or to get its final model
+if the run has ended. A *missed* run has ended without this peer.
 
-`job` is the `LocalJob` that runs a job at this peer. Its `run_finder` gives an `Answer`, whose
-`action` tells the script what to do, and whose `version` is the id of a run. `text_with_job` adds
---job to the commands in a text, if the network has several jobs and this is not the first.
+The `action` of an `Answer` tells the script what to do, and its `version` is the id of a run.
 """
 
 from __future__ import annotations
@@ -108,7 +98,7 @@ async def find_run(
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
         answer = await _require_final_model(job, answer)
-    # Scripts of release 0.5.0 expect all settings of the run's length, so none may be left out.
+    # Scripts of release 0.5.0 expect all settings of the run length, so none may be left out.
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,

@@ -1,20 +1,4 @@
-"""The control API's methods that show, start, stop and pause the training of a job at this peer,
-and return its metrics.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer;
-- a *record* is one example in the data, such as a table's row;
-- a *site* is an institution that takes part with its peer;
-- the *preparation* is how raw data are turned into the model's inputs. It has versions, because
-  releases differ in it;
-- `job` (`LocalJob`) runs one job at this peer. `job.posted` is the submitted job with its run's
-  name, or None.
-"""
+"""The control API's methods that show, start, stop and pause training here, and get its metrics."""
 
 from __future__ import annotations
 
@@ -113,7 +97,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
             "away": sorted(map(local.name_of, comparison.away)),
             "text": str(job.final_models.verdict(job.posted.job)),
         }
-    # The run has had its *merge*, the last averaging. Add whether it gave all the same model.
+    # The run has had its merge. Add whether that gave all peers the same model.
     if answer["merged"] is not None:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
@@ -144,8 +128,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     """
     sizes = job.local.sizes
     posted = job.posted
-    # The members' signed statements about who has made the model. `has_share` uses them to select
-    # the sites that are listed.
+    # `has_share` uses the provenance to select the sites that are listed.
     provenance = job.provenance.current()
     claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
@@ -162,7 +145,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
 
 
 def influence(judged: Judged | None) -> Influence | None:
-    """Describe how a neighbour's model changes this peer's loss on its own held-out samples; None
+    """Describe how a neighbour's model changes this peer's loss on its own held-out records; None
     if that is not known.
     """
     if judged is None:

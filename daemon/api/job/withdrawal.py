@@ -1,11 +1,6 @@
-"""The control API's methods with which a peer's owner declines a job, or withdraws from it. The
-owner can also have gossipd's copies of the data deleted (`copies`).
+"""The control API's methods with which an owner declines a job, or withdraws from it.
 
-Terms:
-- a *secure sum* adds the members' masked model updates, so that only the sum is revealed;
-- a *record* is one example in the data, such as a table's row;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- a *site* is an institution that takes part, and a *study* is a job among such sites.
+The owner can also have gossipd's copies of the data deleted (`copies`).
 """
 
 from __future__ import annotations
