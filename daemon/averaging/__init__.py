@@ -1,6 +1,11 @@
-"""Implements `average`: the weighted mean of the tensors of the members that call with the same
-key. A program uses it like an all-reduce, without a job.
+"""Implements `average`, an all-reduce for programs at several members, without a job.
 
-It uses the same group sum as secure aggregation (`daemon.job.sums`), but without a job or a model.
-Start reading at `Call.run`. docs/programming/average.md says what callers may rely on.
+It uses the same agreement and sum as secure aggregation (`daemon.job.sums`). Start reading at
+`Call.run`. docs/programming/average.md says what callers may rely on.
+
+A *call* asks for the weighted mean of some tensors with all members that call with the same *key*.
+The key is a name that the callers choose. It can be used again, and its means are numbered from 1.
+A call *admits* the members that may be in its mean, and is *masked* if it uses secure aggregation.
+The members of a key's last mean are its *kept group*. A *kept mean* stays at a member, so that
+others can fetch it later. The *users* are the members that have called `average` lately.
 """

@@ -1,10 +1,8 @@
-"""Runs the child process that does the arithmetic for `average`, because the daemon itself does not
-load numpy. `average` computes a mean of tensors over several members, like an all-reduce
-(`daemon.averaging`).
+"""Runs the child process that does the arithmetic, because the daemon itself does not load numpy.
 
-The process is the same program that trains jobs (a *learner*), but it does not import PyTorch. It
-starts with the first command. It ends when it has been idle for IDLE_S, which frees the shared
-memory. A cancelled caller does not end the process, because other calls may need it.
+The process is a learner that does not import PyTorch. It starts with the first command. It ends
+when it has been idle for IDLE_S, which frees the shared memory. A cancelled caller does not end the
+process, because other calls may need it.
 """
 
 from __future__ import annotations

@@ -1,15 +1,6 @@
-"""Manages all calls of `average` at this peer: it checks their limits, and passes other members'
-notes and requests to them. `average` computes a mean of tensors over several members, like an
-all-reduce.
+"""Manages this peer's calls: checks their limits, and passes others' notes and requests to them.
 
-A *call* asks for the mean of some tensors with all members that call with the same *key*. A *note*
-is a small message between members. A *kept* mean stays at a member so that others can fetch it
-later (`kept_means`). A call *admits* the members that may be in its mean. The *users* are the
-members that have called `average` lately.
-
-The argument `key` of the methods is always the digest of a key. `partners` knows the users, keeps
-links to them and sends notes. `arithmetic` computes with the tensors in a child process. `policy`
-returns the limits that this peer's owner has set.
+The argument `key` of the methods is always the digest of a key.
 
 Rules kept here:
 - the means of a key are numbered. A member that calls for a mean that is over is told the number of
@@ -281,7 +272,7 @@ class Averages:
         """Update the open calls after a change of the links. `relinked` is a member with a new
         link, which gets their notes again.
         """
-        # Forget that member's *offers* to sum with the last group again. It may have restarted, or
+        # Forget that member's offers to sum with the kept group again. It may have restarted, or
         # have withdrawn them meanwhile.
         if relinked:
             for used_key in self._used.values():

@@ -1,16 +1,7 @@
-"""Runs one call of `average`: gathers the members that call with the same key, and sums with them
-until a sum succeeds.
+"""Runs one call: gathers the members that call with the same key, and sums until a sum succeeds.
 
-The sum is an all-reduce. Each member sends each other member a *share* of its values. Each adds up
-the shares that it gets, which gives its *slice* of the sum, and sends that to all. In a *masked*
-sum, random masks hide the single values (secure aggregation). `Mask` describes the agreed group,
-even for a sum without masks.
-
-Terms:
-- a *key* is the name that callers give to a series of means, which are numbered from 1;
-- the *agreement* is the protocol by which the callers agree on the group for a sum (`callers`). An
-  *attempt* is one agreement followed by one sum;
-- a *blob* is a payload that a member fetches: a share, a slice or a whole mean.
+The members exchange their shares, and then their slices. An *attempt* is one agreement on the sum
+group (`callers`), followed by one sum. `Mask` describes that group, even for a sum without masks.
 
 Rules kept here:
 - an unmasked sum that fails is repeated by the remaining members. A masked sum is never repeated,
@@ -19,7 +10,7 @@ Rules kept here:
   others then fetch the mean from them, so that the group does not end with two means;
 - a call that has its mean stays until the other members have the mean too, because its daemon may
   end with the call;
-- blobs go only to the members of their sum, and each blob is entered into the user's log of sent
+- blobs go only to the members of their sum, and each blob is entered into the owner's log of sent
   data.
 """
 
@@ -58,12 +49,7 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 class Call:
     """This peer's part in the next mean of a key.
 
-    `values` are the bytes of the caller's tensors, and `layout` has their names, types and shapes.
-    `exponents` come from `check_values`. `request.after` is the number of the mean from which the
-    values come, or None if the caller has not said that. `used` is what this peer remembers of the
-    key, and `arithmetic` is the child process that does all computing.
-
-    `last_number` is the number of the last mean that this peer knows of.
+    `values` are the bytes of the caller's tensors, and `exponents` come from `check_values`.
     """
 
     def __init__(
@@ -88,7 +74,7 @@ class Call:
         # wrong. So `last_number` does not take it over until this call has a mean.
         after = used.number if request.after is None else request.after
         self._number = after + 1  # the number of this call's mean
-        self.last_number = used.number
+        self.last_number = used.number  # of the last mean that this peer knows of
         # The name under which the blobs of this mean are fetched; it is equal at all callers.
         self.scope = f"{SCOPE}#{digest((request.key, after))}"
         self.callers = Callers(partners, request, layout, used, after=after)
@@ -144,7 +130,7 @@ class Call:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
-        # Enter the blob into the user's log of sent data, under one of three names.
+        # Enter the blob into the owner's log of sent data, under one of three names.
         share_label = "masked tensor" if self.request.is_masked else "tensor"
         label = share_label if kind == SHARE else WHOLE
         self._local.sent.add(peer, "", label, round=0, size=len(blob.data))
@@ -172,7 +158,7 @@ class Call:
             wake=callers.wake,
         )
         try:
-            # Request the data of the last mean's group in advance, which saves a round trip.
+            # Request the data of the kept group in advance, which saves a round trip.
             incoming.ask(callers.kept_group)
             mask = await callers.agree(Ready(public_key, self.request.weight, self._exponents))
             if mask is None:
@@ -214,8 +200,7 @@ class Call:
         self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
         """Return the parts of a group's mean, or None if the agreement has given up."""
-        # `runs` has the number of values of each dtype; it has nothing to do with a run of
-        # training.
+        # `runs` has the number of values of each dtype.
         runs = self._layout.runs
         is_masked = self.request.is_masked
         group = _terms(mask, is_masked=is_masked)
@@ -232,7 +217,7 @@ class Call:
             return await self._compute(mask, command, own_values, *shares)
 
         # Exchange the shares, add them up to this peer's slice, and exchange the slices. `shares`
-        # is cut into equal parts: the i-th member of the group gets part i from all members.
+        # is cut into equal pieces: the i-th member of the group gets piece i from all members.
         shares = memoryview(own_values)[: len(group) * self._slice_bytes(len(group))]
         own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
         if own_slice is None:
@@ -258,7 +243,7 @@ class Call:
         """
         callers = self.callers
         donors = callers.agreement.donors
-        # A *donor* is a member that has the mean. Its `standing` is the last state that it has
+        # A donor has the mean. Its `standing` is the last state that it has
         # reported, in which `joint.digest` names the group of that mean. If none of this call's
         # attempts had that group, this peer is not in the mean.
         standing = callers.agreement.members[donors[0]].standing if donors else None

@@ -1,32 +1,21 @@
-"""Finds the members that call `average` with the same key, and agrees with them on the group that
-is summed.
+"""Finds the members that call with the same key, and agrees with them on the sum group.
 
 The agreement is that of secure aggregation (`daemon.job.sums.agreement`), for a run of one round.
-There, members share a *joint* model; here the mean takes its place. So `Joint()` stands for "no
-mean yet", and `Joint(1, ...)` for "has the mean".
-
-Terms:
-- a *key* is the name that callers give to a series of means. Each attempt also has a new *public
-  key* for masking (in `Ready`), which is always called by this full name;
-- a *note* is a small message between members;
-- a *donor* is a member that has the mean, and from which the others can fetch it;
-- the *layout* is the names, types and shapes of a call's tensors;
-- the *kept group* is the members of the key's last mean;
-- the *grace period* is the time for which a call waits for further callers;
-- a call *admits* the members that may be in its mean.
+The mean takes the place of the joint model. So `Joint()` stands for "no mean yet", `Joint(1, ...)`
+for "has the mean", and a donor is a member that has the mean.
 
 The agreement is a state machine: `handle` gives it events, and performs its effects. It sends two
 kinds of notes. `GroupTerms` says which members the sender hears from and approves. `SumState` (a
-member's `standing`) says how far the sender is; it has `ready` once the sender's values wait for a
-group. When all members of a group are ready and propose that same group, the agreement has the
-effect `Mask`, which means "sum with this group", even in a sum without masks. The effect `GiveUp`
-ends an attempt. The event `TakesPart` says whether the others are to wait for this peer.
+member's `standing`) says how far the sender is; it has `ready`, with a new public key for masking,
+once the sender's values wait for a group. When all members of a group are ready and propose that
+same group, the agreement has the effect `Mask`, which means "sum with this group", even without
+masks. The effect `GiveUp` ends an attempt. The event `TakesPart` says whether the others are to
+wait for this peer.
 
-There is a shortcut. A call that expects only the kept group (`used_key`) sends one note to each
-member: its *offer* to sum with that group again (`AverageAgain`). This is not the agreement's event
-`Offered`, which says that this peer's values are ready. A member that has the offers of all begins
+There is a shortcut. A call that expects only the kept group sends one note to each member: its
+*offer* to sum with that group again (`AverageAgain`). A member that has the offers of all begins
 the sum. Anything else withdraws the offer and begins the agreement: another caller, a changed link,
-or the end of the grace period.
+or the end of the *grace period*, for which a call waits for further callers.
 
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;
@@ -171,7 +160,7 @@ class Callers:
         # failed shortcut, return None: its public key must not be offered again, because members
         # may have masked with it.
         if not tries_shortcut and not self.is_over:
-            self.handle(events.Offered(Joint(), ready))
+            self.handle(events.Offered(Joint(), ready))  # says that the values are ready
             await self.until(lambda: self.mask or self.given_up or self.is_over)
         if self.mask is None:
             self.handle(events.Holds(Joint()))  # tells the agreement that no values are ready

@@ -1,10 +1,7 @@
-"""Describes what must be equal for all callers of one mean of `average`, and finds the first
-difference.
+"""Describes what must be equal for all callers of one mean, and finds the first difference.
 
-`average` computes a mean of tensors over several members, like an all-reduce. All callers need the
-same tensors (names, types and shapes), and the same setting for *masking*, which hides each
-member's values by secure aggregation. The description is text, so that an error message can name a
-difference. It is sent to other members in a *note*, a message of limited size.
+All callers need the same layout, and the same setting for masking. The description is text, so that
+an error message can name a difference.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Stores the means that callers of `average` have asked this peer to keep (`keep=True`), and gives
-them to members that were not in the mean. `average` computes a mean of tensors over several
-members. A *key* names one series of means. The *owner* is the person who runs this peer.
+"""Stores the kept means (`keep=True`), and gives them to members that were not in the mean.
 
 Rules kept here:
 - a key has one kept mean at most. The key's next mean replaces it. If that next mean is not to be

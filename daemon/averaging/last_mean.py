@@ -1,18 +1,11 @@
-"""Fetches the last mean of a key of `average` from a member that keeps it (`kept_means`). This lets
-a program catch up without taking part in a mean. `average` computes means of tensors over several
-members. A *key* names one series of means, which are numbered from 1.
+"""Fetches a key's last mean from a member that keeps it, so that a program can catch up.
 
 This peer asks other members for two numbers: the number of the key's last mean, and the number of
 the mean that they keep. A member that keeps the last mean is a *keeper*. This peer takes a mean
 only if no member knows of a later mean.
 
-`partners` knows the members that use `average` (its *users*), and which of them the owner *admits*.
-`arithmetic` checks the values of tensors, `policy` has the owner's limits, and `lookup` is the
-program's request. A mean's *layout* is the names, shapes and dtypes of its tensors. Its *weights*
-are the factors that the members had in it, and not a model's parameters.
-
 Rules kept here:
-- "the key has no mean yet" is said only after the neighbours and all known users of `average` have
+- "the key has no mean yet" is said only after the neighbours and all known users have
   answered twice. A peer that has just started hears of further users meanwhile;
 - a member that does not give its mean, or gives an invalid mean, is skipped, and the next keeper is
   asked;
@@ -44,6 +37,7 @@ from overlay.identity.ids import is_id
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
+# The weight of each member in a mean, by id.
 Weights = Annotated[
     dict[str, Annotated[float, msgspec.Meta(ge=0)]],
     msgspec.Meta(min_length=1, max_length=MAX_MEMBERS),

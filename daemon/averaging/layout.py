@@ -1,6 +1,4 @@
-"""Reads and writes the header of a safetensors file, and computes where each tensor is stored in
-one flat buffer of values. Callers of `average` (a mean of tensors over several members) send their
-tensors in this format.
+"""Reads and writes the safetensors header of a caller's tensors, and places them in a flat buffer.
 
 The safetensors library is not used, because it needs a whole file in memory, and copies each
 tensor. Here, a request's bytes go straight to their place in shared memory
@@ -51,11 +49,6 @@ class Layout:
     """The arrangement of a caller's tensors in the flat buffer.
 
     All members sort their tensors by dtype and name, whatever order their files had.
-
-    - `entries`: the tensors by name, with their offsets in the buffer.
-    - `size_bytes`: the size of the buffer.
-    - `runs`: for each dtype, in order, the number of values.
-    - `places_in_file_order`: where each tensor of the caller's file goes in the buffer.
     """
 
     def __init__(self, header: bytes | bytearray) -> None:
@@ -63,8 +56,8 @@ class Layout:
         entries_in_file = _read_entries(header)
         dtypes = list(ITEM_BYTES)
         counts = Counter[str]()
-        self.entries: dict[str, Entry] = {}
-        self.size_bytes = 0
+        self.entries: dict[str, Entry] = {}  # by name, with their offsets in the buffer
+        self.size_bytes = 0  # of the buffer
         for name in sorted(
             entries_in_file, key=lambda name: (dtypes.index(entries_in_file[name].dtype), name)
         ):
@@ -75,7 +68,8 @@ class Layout:
             counts[entry.dtype] += math.prod(entry.shape)
         if not self.size_bytes:
             raise AverageFailed("invalid", "the tensors are empty", "give at least one number")
-        self.runs: Runs = tuple(counts.items())
+        self.runs: Runs = tuple(counts.items())  # for each dtype, in order, the number of values
+        # Where each tensor of the caller's file goes in the buffer.
         self.places_in_file_order = [
             slice(*self.entries[name].data_offsets) for name in entries_in_file
         ]

@@ -1,12 +1,10 @@
-"""Finds the members with which this peer can compute a mean of tensors (`average`), and keeps links
-to them.
+"""Finds the members with which this peer can compute a mean, and keeps links to them.
 
 A peer normally has links to only a few members, but a mean needs a link between any two of its
-members. So a peer that uses `average` (a *user*) says so in a *notice*, a signed message to all
-members. All users keep links to each other.
+members. So each user announces itself in a notice, and all users keep links to each other.
 
 The notice does not say which mean the peer wants, so it need not change with each call. It is
-withdrawn after LINKED_S without a call, unless the peer still stores a mean for others to fetch.
+withdrawn after LINKED_S without a call, unless the peer still has a kept mean.
 """
 
 from __future__ import annotations
@@ -35,10 +33,10 @@ LINKING_S = 5.0
 
 
 class Partners:
-    """The peer-to-peer network, as `average` uses it."""
+    """The overlay, as `average` uses it."""
 
     def __init__(self, overlay: Overlay, local: LocalPeer, notices: Notices) -> None:
-        """`local` (this peer's state) and `notices` belong to the network's first job."""
+        """`local` and `notices` belong to the network's first job."""
         self.overlay = overlay
         self.local = local
         self._notices = notices
@@ -79,9 +77,7 @@ class Partners:
         return peer in self.overlay.links and self.overlay.version_of(peer) < AVERAGES_SINCE
 
     def keeps_groups(self, peer: str) -> bool:
-        """Whether a linked member's release can reuse the last group, and can fetch
-        stored means.
-        """
+        """Whether a linked member's release knows kept groups and kept means."""
         return self.overlay.version_of(peer) >= KEPT_SINCE
 
     def linking_until(self, named: frozenset[str] | None) -> float:
@@ -92,7 +88,7 @@ class Partners:
         return max((self._wanted_since[peer] + LINKING_S for peer in unlinked), default=-math.inf)
 
     def open_data_link(self, peer: str) -> None:
-        """Ask for the link's second connection, which carries large data.
+        """Ask for the data link to a member.
 
         Peers that do not train do not open it by themselves, neither at first nor after a lost
         link. Both ends have to ask for it, because only the end that has dialled can open it.
@@ -101,7 +97,7 @@ class Partners:
             link.data_wanted.set()
 
     def send(self, peer: str, note: AverageNote) -> None:
-        """Send a small message to a member. It contains no values of a tensor, so it bypasses the
+        """Send a note to a member. It contains no values of a tensor, so it bypasses the
         checks that a job applies to its messages.
         """
         self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))

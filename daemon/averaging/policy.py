@@ -1,12 +1,7 @@
-"""Checks whether a call of `average` is allowed by the settings of this peer's *owner* (the person
-who runs it).
+"""Checks whether the owner's settings allow a call of `average`.
 
-`average` computes a mean of tensors over several members. A call is *masked* if it uses secure
-aggregation, and *named* if it lists the members that may be in the mean (`peers=`).
-
-A *closed study* is a training job that shares data only among its listed institutions. A peer with
-such a study allows only named calls, because otherwise any member of the network could join the
-mean.
+A call is *named* if it lists the members that may be in the mean (`peers=`). A peer with a closed
+study allows only named calls, because otherwise any member of the network could join the mean.
 """
 
 from __future__ import annotations
@@ -27,9 +22,7 @@ class Policy:
 
     @property
     def max_bytes(self) -> int:
-        """The size limit for one call's tensors. It also limits all means that this peer stores for
-        others.
-        """
+        """The size limit for one call's tensors, and also for all kept means together."""
         return int(self.config.control.average_mb * 1e6)
 
     def check_sending(self, *, is_masked: bool, is_named: bool) -> None:

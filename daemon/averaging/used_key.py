@@ -1,13 +1,8 @@
-"""Defines `UsedKey`: what a peer remembers about a key of `average` between two calls.
+"""What a peer remembers about a key between two calls.
 
-`average` computes a mean of tensors over all members that call with the same *key*. A key can be
-used again and again, and its means are numbered. Members coordinate by *notes*, which are small
-messages.
-
-The members of a key's last mean are its *kept group*. A call waits only for them, and for the
-members that have called since. If no other member has called, the members skip the usual agreement
-on a group: each only sends an *offer* to sum with the kept group again. The module
-`daemon.averaging.callers` runs both the agreement and this shortcut.
+A call waits only for the kept group, and for the members that have called since. If no other member
+has called, the members skip the usual agreement on a group: each only sends an *offer* to sum with
+the kept group again. `callers` runs both the agreement and this shortcut.
 """
 
 from __future__ import annotations
