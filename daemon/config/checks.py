@@ -1,15 +1,8 @@
-"""Find mistakes in a peer's configuration beyond wrong types.
-
-A *source* is where settings come from: the file, the environment or the command line's flags. A
-*matching* says how the columns of the user's table correspond to a job's columns.
-
-A *ticket* is a secret text that admits a peer to a network; `overlay.join` may hold tickets and
-addresses. Each `Problem` has the source, the setting's key, a message and perhaps a hint. The
-setting `data.source` is something else than a source of settings: it names the training data.
+"""Finds mistakes in a peer's configuration beyond wrong types.
 
 Rules kept here:
 - all problems are reported at once, with hints for the right value;
-- unencrypted (*plain*) links, simulated attacks (`lie`) and the control port without TLS are only
+- plain (unencrypted) links, simulated attacks (`lie`) and the control port without TLS are only
   allowed on loopback.
 """
 
@@ -62,8 +55,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     if len(config.overlay.advertise) > MAX_ADDRESSES:
         message = f"can have at most {MAX_ADDRESSES} addresses"
         problems.append(Problem(source, "overlay.advertise", message))
-    # The data. `data.own` has the user's settings for reading its table, and `data.part` selects
-    # one of several parts of a data set.
+    # The data. `data.own` has the owner's settings for reading its table.
     if config.data.source and (wrong := check_source(source_of(config.data.source))):
         problems.append(Problem(source, "data.source", wrong))
     problems += check_own(config.data.own, source)
@@ -157,7 +149,7 @@ def check_merged(config: Config, source: str) -> list[Problem]:
 
 
 def _check_plain(config: Config, remote_addresses: list[str], source: str) -> list[Problem]:
-    """Return a problem if plain (unencrypted) links are combined with an address of another
+    """Return a problem if plain links are combined with an address of another
     machine, or with a ticket. `remote_addresses` are the configured ones that are not loopback.
     """
     hint = "leave overlay.insecure (--insecure) out: links are then encrypted"

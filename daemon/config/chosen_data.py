@@ -1,9 +1,6 @@
-"""Stores which data file the user has chosen for an added job on the daemon's web page, and how
-that file is read.
+"""Stores which data file the owner has chosen on the page for an added job, and how it is read.
 
-A *job* is the settings with which all peers train. A network has a *first* job, and can have
-*added* jobs that run beside it. The choice for the first job is not stored here, but with the
-settings of the last start (`daemon.config.remembered`).
+The choice for the first job is stored with the settings of the last start (`remembered`).
 """
 
 from __future__ import annotations
@@ -32,7 +29,7 @@ def read_chosen_data(job_dir: Path) -> DataSettings | None:
     """Return the stored settings, or None if the page has chosen no data for this job.
 
     If the stored file is damaged, the result has no data source. A data file must not be used
-    without its *matching* (how its columns correspond to the job's), because it would be misread.
+    without its matching, because it would be misread.
     """
     try:
         return msgspec.json.decode((job_dir / FILE).read_bytes(), type=DataSettings)

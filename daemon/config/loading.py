@@ -1,9 +1,8 @@
-"""Reads a peer's configuration from its three *sources* (the file, the environment and the command
-line's flags) into one checked `Config`.
+"""Reads a peer's configuration from its three sources into one checked `Config`.
 
 The precedence is: flag > GOSSIPD_* variable > file > default. All mistakes in all sources are
-reported at once, each with its source. A *table* is a nested dictionary as in TOML: section, then
-key. The module `remembered` adds the settings that a daemon has stored at its last start.
+reported at once, each with its source. The module `remembered` adds the settings that a daemon has
+stored at its last start.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
-"""Writes a *matching* into the user's configuration file, and keeps the rest of that file as it is.
+"""Writes a matching into the configuration file, and keeps the rest of that file as it is.
 
-A matching says how the column names, codes and units of the user's own table correspond to those
-that a training job expects (`learner.job.proposal`). It is stored under `data.matchings`, by the
-job's name.
+A matching (`learner.job.proposal`) is stored under `data.matchings`, by the job's name.
 """
 
 from __future__ import annotations

@@ -1,21 +1,16 @@
-"""Stores the settings of a daemon's last start in its data directory, so that `gossipd start` needs
-no flags the next time.
+"""Stores the settings of a daemon's last start, so that `gossipd start` needs no flags next time.
 
-Two things are remembered: where the configuration file is, and the settings that describe the
-*site* (the institution that runs this peer: its name, data and privacy limits, see `SITE`),
-wherever they came from. Settings of the machine or of a single start, such as addresses, invitation
-tickets and commands, are not stored. They may be wrong after a restore from a backup, and may
-contain secrets.
+Two things are remembered: where the configuration file is, and the settings that describe the site
+(its name, data and privacy limits; see `SITE`), wherever they came from. Settings of the machine or
+of a single start, such as addresses, tickets and commands, are not stored. They may be wrong after
+a restore from a backup, and may contain secrets.
 
-The *page* is the daemon's web interface. An *upload* is a data file that the user has chosen there.
-
-A *variable* is an environment variable. Settings have two forms here: a *table* is a dict of
-sections, as in the TOML file, and `Settings` is a flat dict with *dotted* keys, such as
-'data.source'. In the helper functions, `written` are the settings in the configuration file, and
-`kept` are the remembered settings that still apply.
+An *upload* is a data file that the owner has chosen on the page. In the helper functions, `written`
+are the settings in the configuration file, and `kept` are the remembered settings that still apply.
 
 Rules kept here:
-- a flag, a variable or a file that is named at this start overrides what is remembered;
+- a flag, an environment variable or a file that is named at this start overrides what is
+  remembered;
 - if no file is named, the last start's file is read again. A setting that has changed in it since
   the last start overrides what is remembered;
 - if that file is gone, as after a restore on another machine, its site settings still apply;
@@ -81,37 +76,25 @@ Settings = dict[str, Any]  # values by dotted keys, such as 'data.source'
 
 @dataclass(frozen=True, slots=True)
 class Memory:
-    """What is remembered of the last start. This is the content of FILE.
-
-    - `given`: the settings that did not come from the configuration file, or that override it.
-    - `file`: the path of the configuration file, or '' if there was none.
-    - `in_file`: the relevant settings of that file, as they were written there.
-    - `folder`: the working directory to which the file's paths of data are relative.
-    - `replaced`: the data source that was given before an upload replaced it, or ''.
-    """
+    """What is remembered of the last start. This is the content of FILE."""
 
     version: int = VERSION
+    # The settings that did not come from the configuration file, or that override it.
     given: Settings = field(default_factory=dict)
-    file: str = ""
-    in_file: Settings = field(default_factory=dict)
-    folder: str = ""
-    replaced: str = ""
+    file: str = ""  # the path of the configuration file, or '' if there was none
+    in_file: Settings = field(default_factory=dict)  # its relevant settings, as written there
+    folder: str = ""  # the working directory to which the file's paths of data are relative
+    replaced: str = ""  # the data source that was given before an upload replaced it, or ''
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """The result of `recall`.
+    """The result of `recall`."""
 
-    - `config`: the configuration of this start.
-    - `memory`: what is to be stored for the next start.
-    - `recalled`: the settings that were taken from the last start, as lines for the user.
-    - `warnings`: the problems with those settings, for the user.
-    """
-
-    config: Config
-    memory: Memory
-    recalled: tuple[str, ...]
-    warnings: tuple[str, ...]
+    config: Config  # the configuration of this start
+    memory: Memory  # what is to be stored for the next start
+    recalled: tuple[str, ...]  # the settings taken from the last start, as lines for the user
+    warnings: tuple[str, ...]  # the problems with those settings, for the user
 
 
 def recall(

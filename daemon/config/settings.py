@@ -1,18 +1,7 @@
-"""Defines one peer's configuration: a dataclass for each section of gossipd.toml, and the paths and
-defaults that follow from the settings.
+"""A peer's configuration: a dataclass for each section of gossipd.toml, and the paths that follow.
 
-The module `loading` reads the configuration from the file, the environment and the flags, and
-`checks` finds mistakes. The text in each `setting(…)` is the help that users read.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *job* is the settings with which all peers train. They are not defined here, but in
-  `learner.job`;
-- a network has a *first* job, and can have *added* jobs. Each added job has its own copy of
-  `Config`;
-- the *owner* is the person or organization that runs this peer;
-- a *script* is the owner's own PyTorch training program;
-- a *base* is a pretrained model that a job builds on.
+The text in each `setting(…)` is the help that users read. Each added job has its own copy of
+`Config`. A job's own settings are in `learner.job`.
 """
 
 from __future__ import annotations
