@@ -1,9 +1,4 @@
-"""Decides who may call the daemon's control API: it checks tokens and host names, and refuses
-requests from web pages.
-
-The API has a Unix socket (the *control socket*), and optionally a TCP port. The port has two
-*shared* tokens (admin and read-only), and can have *named* tokens, one for each person. A `scope`
-is the ASGI dictionary that describes a request.
+"""Decides who may call the control API: checks tokens and host names, and refuses web pages.
 
 Rules kept here:
 - only the daemon's own user can open the control socket, so it needs no token. The TCP port needs a
@@ -54,15 +49,12 @@ class Right(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """A client that was admitted.
-
-    - `who`: the client's name in the audit log.
-    - `has_home`: whether the client may also reach the other data directories of the daemon's user.
-      That is so for a client of the control socket.
-    """
+    """A client that was admitted."""
 
     right: Right
-    who: str
+    who: str  # the client's name in the audit log
+    # Whether the client may also reach the other data directories of the daemon's user. That is so
+    # for a client of the control socket.
     has_home: bool = False
 
 
@@ -112,16 +104,11 @@ class Tokens:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """The access rules of one listener.
+    """The access rules of one listener."""
 
-    - `tokens`: the valid tokens; None for the control socket, which needs none.
-    - `hosts`: the host names that a request's Host header may have.
-    - `loopback_names`: whether all names of the loopback interface are accepted too.
-    """
-
-    tokens: Tokens | None = None
-    hosts: frozenset[str] = frozenset()
-    loopback_names: bool = False
+    tokens: Tokens | None = None  # None for the control socket, which needs none
+    hosts: frozenset[str] = frozenset()  # the host names that a request's Host header may have
+    loopback_names: bool = False  # whether all names of the loopback interface are accepted too
 
     def admit(self, scope: dict[str, Any]) -> Caller:
         """Return the caller of a request. Raises NotAdmitted."""

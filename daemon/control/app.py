@@ -1,15 +1,9 @@
-"""The daemon's control API over HTTP and websocket, as an ASGI application. It admits each request,
-and routes it by its path.
+"""The control API as an ASGI application, which admits each request and routes it by its path.
 
 The paths are: POST /rpc and websocket /rpc (JSON-RPC), GET /metrics, GET /healthz, GET and POST
 /average and /average/shared (a client's tensors, to be averaged with those of other peers), and the
-paths of `control.transfers` (model files).
-
-A peer can have several *jobs* (trainings with their own settings). /rpc is about the job that this
-peer trains, and /rpc/NAME is about the job with that name.
-
-`control.listener` runs this application, `control.access` decides who may call, and
-`control.websocket` serves a websocket once it is accepted.
+paths of `control.transfers` (model files). /rpc is about the job that this peer trains, and
+/rpc/NAME is about the job with that name.
 
 Rules kept here:
 - access is decided by the request's headers alone;

@@ -1,9 +1,8 @@
-"""Writes the calls of the control API into the *audit log*, the file in which the daemon records
-who did what (`daemon.storage.audit`).
+"""Writes the calls of the control API into the audit log (`daemon.storage.audit`).
 
 The method table (`daemon.api.methods`) wraps each method in an `Auditor`. It records every method
 that is not read-only, and the read-only methods that return results of a training. Each method
-declares what is recorded about it (`jsonrpc.Audit`). A *run* is one training of a job.
+declares what is recorded about it (`jsonrpc.Audit`).
 
 Rules kept here:
 - the entry is written before the call. If the call fails, a second entry says so;
@@ -53,8 +52,8 @@ POLICY = (
 # A recorded text is cut to MAX_CHARACTERS, and a recorded list to MAX_ITEMS.
 MAX_CHARACTERS = 200
 MAX_ITEMS = 64
-# Within this time, equal calls of a method with `Audit.is_repeated` share one entry. The web page
-# polls results, so reading is limited too: one entry in this time for each caller, method and run.
+# Within this time, equal calls of a method with `Audit.is_repeated` share one entry. The page polls
+# results, so reading is limited too: one entry in this time for each caller, method and run.
 REPEATS_S = 3600.0
 # The pause after the entry of a read-only call could not be written. Without it, a polling page
 # would flood the daemon's log with errors.
@@ -204,7 +203,7 @@ async def note_policy(config: Config, before: Config) -> None:
 
 
 def _loggable(value: object) -> object:
-    """Shorten a value for the log, and hide temporary paths and tickets (secret invitations)."""
+    """Shorten a value for the log, and hide temporary paths and tickets."""
     if isinstance(value, list | tuple):
         return [_loggable(str(element)) for element in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):

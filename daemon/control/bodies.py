@@ -1,8 +1,6 @@
-"""Reads and sends the large HTTP bodies of the control API, such as models, in pieces, so that no
-body has to be copied whole. It also notices when a client disconnects.
+"""Reads and sends large HTTP bodies, such as models, in pieces, so that none is copied whole.
 
-`scope`, `receive` and `send` are the three arguments of an ASGI application. Hypercorn is the HTTP
-server.
+It also notices when a client disconnects.
 """
 
 from __future__ import annotations

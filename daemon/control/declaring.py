@@ -1,8 +1,4 @@
-"""Defines the decorator `@method`, which declares a function as a JSON-RPC method of the daemon's
-control API.
-
-`Node` is the whole running daemon, and `LocalJob` is one of its training jobs. The *page* is the
-daemon's web interface.
+"""The decorator `@method`, which declares a function as a method of the control API.
 
 Rules kept here:
 - a method is an async function with `@method` in a module of `daemon.api` or of
@@ -14,8 +10,7 @@ Rules kept here:
 - a method's result has a type of `gossipd.api`, which explains the keys;
 - the first line of a method's docstring is its summary;
 - errors are RpcErrors with the kinds of `control.errors`; the codes keep their meaning;
-- a method need not catch StoreFailed (a failed write to the database), because `control.jsonrpc`
-  reports it to the client;
+- a method need not catch StoreFailed, because `control.jsonrpc` reports it to the client;
 - no method returns a secret, unless that secret is made for one use.
 """
 

@@ -1,5 +1,4 @@
-"""Defines `RpcError`, which the JSON-RPC methods of the daemon's control API raise, and its error
-codes.
+"""`RpcError`, which the methods of the control API raise, and its error codes.
 
 Clients rely on the codes, so a code's meaning never changes.
 """
@@ -88,8 +87,7 @@ DATA_TYPES: dict[Code, object] = {
 class RpcError(Exception):
     """An error for the client, with a message for the user, and `data` for programs.
 
-    A `Message` can have one wording for the terminal and another for the daemon's web page. If the
-    two differ, `data.page` has the wording for the page.
+    If the message has another wording for the page, `data.page` has it.
     """
 
     def __init__(self, code: Code, message: Message | str, **data: Any) -> None:

@@ -1,5 +1,4 @@
-"""Lets the HTTP server Hypercorn serve one connection of the control API. This is the only module
-that uses Hypercorn's undocumented parts.
+"""Lets Hypercorn serve one connection. No other module uses Hypercorn's undocumented parts.
 
 Hypercorn's documented interface is `hypercorn.trio.serve`. That is a whole server, which cannot
 enforce the limits of `daemon.control.listener`. So this module uses, as of Hypercorn 0.18:

@@ -1,15 +1,8 @@
-"""Answers the JSON-RPC 2.0 requests of the daemon's control API. `answer` takes the text of a
-request, calls the method, and returns the text of the response. This module knows nothing about
-HTTP or websockets.
+"""Answers JSON-RPC 2.0 requests, from text to text, without knowing of HTTP or websockets.
 
-It also defines `Method`, which describes one method of the API: its handler, whose signature gives
-the parameters, and how other modules treat its calls (`Audit`, `WithoutDaemon`).
-
-The library jsonrpcserver only validates each request and its arguments.
-docs/reference/architecture.md says why the dispatching is done here. A `hint` is a type annotation.
-
-A *notification* is a request without an id, which gets no response. A *batch* is a list of
-requests. A *read-only caller* has a token that allows it to look, but not to change anything.
+`answer` is the entry point, and `Method` describes one method of the API. The library jsonrpcserver
+only validates each request and its arguments. docs/reference/architecture.md says why the
+dispatching is done here.
 
 Rules kept here:
 - every error has a code, a message and `data.kind`, a stable name for programs. No error has a
@@ -17,7 +10,7 @@ Rules kept here:
 - a batch is answered in order, one request after the other, and has at most MAX_BATCH requests;
 - a request that is nested deeper than MAX_DEPTH is refused before it is processed;
 - a number without a fraction, such as 2.0, is an integer, as in JSON Schema;
-- a read-only caller reaches only methods that change nothing.
+- a caller with a read-only token reaches only methods that change nothing.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Imports the libraries jsonrpcserver and Hypercorn without the parts that a daemon never uses.
-That saves 4 MB of memory.
+"""Imports jsonrpcserver and Hypercorn without the parts that a daemon never uses, to save 4 MB.
 
 Other modules import these libraries from here. During the import, the unused modules are replaced
 by empty ones in `sys.modules`. Afterwards the replacements are removed, so other code gets the real

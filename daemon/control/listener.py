@@ -1,5 +1,4 @@
-"""Listens for clients of the daemon's control API, on a Unix socket or a TCP port. It accepts each
-connection, lets the HTTP server Hypercorn serve it, and enforces limits.
+"""Accepts the control API's connections on a Unix socket or a TCP port, and enforces their limits.
 
 Hypercorn speaks HTTP/1.1 and websocket on each connection. But this module decides which
 connections are accepted, and how long each may last. Hypercorn's own server is not used, because it

@@ -1,7 +1,6 @@
-"""Adapts the daemon's *control socket* to Trio's listener interface.
+"""Adapts the control socket to Trio's listener interface.
 
-The control socket is where programs of the same user reach the control API. It is a Unix socket, or
-a local TCP port on Windows (`gossipd.system.local_connections`).
+On Windows, that socket is a local TCP port (`gossipd.system.local_connections`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Stores the *named* tokens: bearer tokens for the TCP port of the daemon's control API. Unlike the
-two shared tokens, each belongs to one person, and can be revoked on its own. The file has only
-their SHA-256 hashes.
-"""
+"""Stores the named tokens, each of which can be revoked alone. The file has only their hashes."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Builds the OpenRPC document that describes the daemon's control API, from the declarations of its
-methods and events. The method `rpc.discover` returns it.
+"""Builds the OpenRPC document for `rpc.discover`, from the declarations of methods and events.
 
 OpenRPC lacks two things that are needed here. It cannot describe notifications from a server, so
 the events are under the extension `x-events`. And it cannot describe the type of an error's data,

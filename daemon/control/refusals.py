@@ -1,5 +1,4 @@
-"""Counts the requests to the control API that were refused because of their token, and writes the
-counts into the audit log (the file in which the daemon records who did what).
+"""Counts the requests that were refused because of their token, for the audit log.
 
 Rules kept here:
 - an entry has counts, reasons and addresses, and nothing that the client has sent;

@@ -1,8 +1,4 @@
-"""Helpers for the HTTP requests of the daemon's control API: read a request's body, send a
-response, or refuse the request.
-
-`scope`, `receive` and `send` are the three arguments of an ASGI application. Hypercorn is the HTTP
-server that calls it.
+"""Reads the body of an HTTP request, sends a response, or refuses the request.
 
 Rules kept here:
 - a body has at most MAX_BODY_BYTES and must arrive within BODY_LIMIT_S;

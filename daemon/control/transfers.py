@@ -1,5 +1,4 @@
-"""Moves model files between the daemon and a client of its control API, as the bodies of HTTP
-messages. This is for clients that cannot use paths on the daemon's machine.
+"""Moves model files as HTTP bodies, for clients that cannot use paths on the daemon's machine.
 
 Each HTTP path calls a JSON-RPC method with a temporary path in the daemon's data directory:
 - `GET /model` calls `model.export`, and `PUT /model` calls `model.import`;

@@ -1,5 +1,4 @@
-"""Serves one websocket of the daemon's control API. It answers the client's JSON-RPC calls, sends
-the events to which the client has subscribed, and closes the websocket with a reason.
+"""Serves one websocket: answers its calls, sends its subscribed events, and closes it.
 
 Rules kept here:
 - access is checked again for each message in either direction, and every CHECK_S;
