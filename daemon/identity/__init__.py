@@ -1,1 +1,4 @@
-"""This daemon's keys and certificates: joining a network, inviting others, renewal."""
+"""This daemon's keys and certificates: joining a network, inviting others, and renewal.
+
+Start reading at `credentials`, and then at `joining`.
+"""

@@ -1,18 +1,13 @@
-"""Stores this peer's key and certificate, and its network's certificate authority, as files in the
-data directory. The network's *authority* is its root certificate. The *founder* created the
-network, and has the authority's key. A *deputy* has a copy of that key, and can take over. An
-*issuer* may certify other members. A *chain* is a member's certificate together with its issuer's.
-A *site* is an institution's name in a certificate.
+"""Stores this peer's key and certificate, and its network's authority, in the data directory.
 
     identity.pem    this peer's Ed25519 key and, in a network, its certificate chain (mode 0600)
     network.crt     the certificate of the network's authority
     authority.key   the authority's key: only at the founder (mode 0600)
-    deputy.key      a copy of it, at those who can take over (mode 0600)
+    deputy.key      a copy of it, at deputies (mode 0600)
     identity.next   the next key and its certificate, during a key change (mode 0600)
 
 A peer's id is derived from its key, so a new key means a new id. `prepare` stores the new key
-beside the old one, and `use_next_key` switches to it. A *revocation* is a signed statement that
-excludes an id from the network.
+beside the old one, and `use_next_key` switches to it.
 
 Rules kept here:
 - files are written atomically, and a certificate that does not match network.crt is ignored. After

@@ -1,24 +1,16 @@
-"""Makes tickets, and gives a certificate to each new member that redeems one. It also renews the
-certificates of members (`Registrar.renew`), which needs no ticket.
+"""Makes tickets, certifies the newcomers that redeem them, and renews members' certificates.
 
-A *ticket* is a secret line of text that admits a peer. An *invitation* is what this peer stores
-about a ticket that it has made. An *issuer* is a member that may make tickets; the founder is one.
-A newcomer may show its ticket to any member, which then passes the request on to the issuers. To
-*redeem* a ticket is to exchange it for a certificate. A *site* is an institution; a ticket can be
-made for one site, whose name then goes into the certificate.
-
-A *chain* is a member's certificate together with its issuer's. A *revocation* excludes a member for
-good. A *deputy* has a copy of the founder's key, and can take over. A *relay* only forwards the
-connections of other members. A *preview* shows a job to a ticket's holder who has not joined yet.
-`Denied(kind, text)` is the refusal that the other peer gets; programs decide by its `kind`. `page=`
-gives a message's wording for the peer's web page.
+A newcomer may show its ticket to any member, which then passes the request on to the issuers. A
+renewal (`Registrar.renew`) needs no ticket. `Denied(kind, text)` is the refusal that the other peer
+gets; programs decide by its `kind`.
 
 Rules kept here:
 - only the hash of a ticket's secret is stored, so a reader of the database cannot redeem it;
 - a use is stored before the certificate is given. The same key may ask again if the answer was
   lost, which counts as no further use;
 - tickets that were used up or have expired are remembered, so that the refusal can say why;
-- the holder of a valid ticket may see the jobs before it joins, which counts as no use.
+- the holder of a valid ticket may see the jobs before it joins (a *preview*), which counts as no
+  use.
 """
 
 from __future__ import annotations

@@ -1,14 +1,11 @@
-"""Makes a starting daemon a member of a network. There are three cases: it is a member already, it
-has a ticket, or it founds a new network.
+"""Makes a starting daemon a member of a network.
 
-A *ticket* is a secret line of text from an *issuer*, a member that may invite others. A peer
-*redeems* it for a certificate. The *founder* created the network, and certifies itself. *Plain*
-links have no encryption and need no certificate. A *relay* only forwards other members'
-connections.
+There are three cases: it is a member already, it redeems a ticket for a certificate, or it founds a
+new network and certifies itself.
 
 Rules kept here:
-- without a certificate there are no links, except plain links on loopback with `overlay.insecure`.
-  A data directory cannot change between the two kinds of network;
+- without a certificate there are no links, except *plain* (unencrypted) links on loopback with
+  `overlay.insecure`. A data directory cannot change between the two kinds of network;
 - after a ticket was redeemed, only its addresses are used, so the same command line works for later
   starts;
 - while a member answers that the ticket's issuer is offline, the peer keeps trying until the ticket
@@ -92,7 +89,7 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
 
 
 def _is_revoked(peer_id: str, store: Store) -> bool:
-    """Whether the store has a *revocation* of this id: a statement that excludes it for good."""
+    """Whether the store has a revocation of this id."""
     return peer_id in Revocations(stored_revocations(store)[0])
 
 

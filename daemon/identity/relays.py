@@ -1,9 +1,7 @@
 """Adds a relay to this peer's network, and lists the relays' addresses for tickets.
 
-A *relay* is a member that only joins the connections of members that cannot reach each other. A new
-relay prints a one-time *code* with its address and a secret. With that code, an *issuer* (a member
-that may certify others) *adopts* the relay: it gives the relay a certificate. A *ticket* is the
-invitation with which a new peer joins. `page=` gives a message's wording for the peer's web page.
+A new relay prints a one-time code with its address and a secret. With that code, an issuer *adopts*
+the relay: it gives the relay a certificate.
 """
 
 from __future__ import annotations

@@ -1,18 +1,11 @@
 """Renews this peer's certificate in time, and changes its key on demand.
 
-An *issuer* is a member that may certify others; the *founder*, who created the network, is an
-issuer too. A peer's id is derived from its key. A *site* is an institution's name in a certificate.
-
-A *revocation* is a signed statement that excludes an id from the network. A *relay* is a member
-that only forwards connections. A *chain* is a certificate together with its issuer's. A
-certificate's `begins_at` is BACKDATED, so that peers whose clocks are behind accept it.
-
 Rules kept here:
 - a certificate is renewed after two thirds of its lifetime, by any issuer that answers. Only the
   founder renews an issuer's certificate. A failure is reported, and the renewal is tried again;
 - a certificate is never replaced by a worse certificate. A new certificate is worse if it is not
-  valid now, expires no later, is for a lower role, or lacks this peer's site or its mark as a
-  relay;
+  valid now, expires no later, is for a lower role, lacks this peer's site, or no longer says that
+  this peer is a relay;
 - a new key is a new id. The peer uses its old certificate to get a certificate for the new key,
   revokes the old id itself, and restarts under the new id with all its state. If the peer is an
   issuer, the founder certifies it, and signs again what it had signed about others under the old
@@ -91,6 +84,7 @@ class NotRenewed(Exception):
 
 def due_at(certified: Certified) -> float:
     """Return when to renew a certificate, in Unix seconds: after two thirds of its lifetime."""
+    # `begins_at` is backdated, so that peers whose clocks are behind accept the certificate.
     made_at = certified.begins_at + BACKDATED.total_seconds()
     return made_at + (certified.expires_at - made_at) * 2 / 3
 
@@ -239,7 +233,7 @@ def _why_worse(node: Renewing, offered: Certified, *, must_outlast: bool) -> str
         return f"a certificate of role {offered.role}, and this peer's is {current.role}"
     if current.site and offered.site != current.site:  # releases before 0.3.0 leave the site out
         return f"a certificate without the site {current.site}: upgrade gossipd there"
-    if current.is_relay and not offered.is_relay:  # releases before 0.4.0 leave the mark out
+    if current.is_relay and not offered.is_relay:  # releases before 0.4.0 leave that out
         return "a certificate that is not a relay's: upgrade gossipd there"
     # If the current certificate's issuer was revoked, even a shorter certificate is better.
     if must_outlast and offered.expires_at <= current.expires_at and not _has_lost_its_issuer(node):
