@@ -1,9 +1,7 @@
-"""Keeps a port forwarding (a *mapping*) open on the home router, if other peers cannot connect to
-this peer without one. `protocols` talks to the router.
+"""Keeps a mapping open on the home router, if other peers cannot connect to this peer without one.
 
-This peer's *observers* are the members that watch whether it is alive. The peer is *hidden* if at
-least half of them cannot dial it. `Overlay.is_hidden` says so, and is None until an observer has
-tried. The *owner* is the person who runs this peer.
+This peer counts as hidden if at least half of its observers cannot dial it. `Overlay.is_hidden` is
+None until an observer has tried.
 
 Rules kept here:
 - the router is asked only if the owner allows it (`overlay.map_port`), and only when this peer is

@@ -1,9 +1,8 @@
-"""Ask a home router to forward a TCP port to this machine.
+"""Asks a home router to forward a TCP port to this machine.
 
 There are three protocols for this. PCP (RFC 6887) and its predecessor NAT-PMP (RFC 6886) need one
 UDP datagram each way. UPnP is spoken by the library `miniupnpc`, if that is installed. A router
-offers one or more of them, unless its owner has switched them off. A forwarded port is called a
-*mapping*.
+offers one or more of them, unless its owner has switched them off.
 """
 
 from __future__ import annotations
