@@ -1,10 +1,7 @@
-"""Runs the command `gossipd relay`, and creates all its parts. A *relay* is a member of a network
-that trains nothing. It only forwards the connections of members that cannot reach each other
-directly.
+"""Runs the command `gossipd relay`, and creates all its parts.
 
-A relay alternates between two states. First it shows a one-time *code*. With that code, an *issuer*
-(a member that may sign certificates) adds the relay to its network. Then the relay serves that
-network. The *store* is the relay's database.
+A relay alternates between two states. First it shows a one-time *code*, with which an issuer adds
+the relay to its network. Then the relay serves that network.
 
 Rules kept here:
 - a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,
@@ -75,21 +72,16 @@ SAVE_MEMBERS_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class RelayOptions:
-    """The flags of `gossipd relay`.
-
-    - `listen`: the host:port at which the relay listens.
-    - `advertise`: the addresses that others are told; empty for this machine's own.
-    - `profile`: the name of the failure detector's time constants; '' for the profile of the member
-      that adds the relay.
-    - `connections`: the most connections that it forwards at a time.
-    """
+    """The flags of `gossipd relay`."""
 
     data_dir: Path
     name: str
-    listen: str
-    advertise: tuple[str, ...]
+    listen: str  # as host:port
+    advertise: tuple[str, ...]  # the addresses that others are told; empty for this machine's own
+    # The name of the failure detector's time constants; '' for the profile of the member that adds
+    # the relay.
     profile: str
-    connections: int
+    connections: int  # the most connections that it forwards at a time
 
 
 @dataclass(frozen=True, slots=True)

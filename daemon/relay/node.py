@@ -1,9 +1,7 @@
-"""Defines `RelayNode`, which handles the callbacks of the overlay (the peer-to-peer network) while
-a relay is a member of it.
+"""Handles the overlay's callbacks while a relay is a member of a network.
 
-A *relay* only forwards the connections of members that cannot reach each other directly. It has no
-training jobs, so most callbacks do nothing. Members of this release send a relay nothing about
-jobs. Members of older releases do, and the relay drops those messages unread.
+A relay has no jobs, so most callbacks do nothing. Members of this release send a relay nothing
+about jobs. Members of older releases do, and the relay drops those messages unread.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ class NoRegistrar:
         self.authority = authority
 
     async def _refuse(self, *arguments: object, **options: object) -> NoReturn:
-        # The kind "older" makes the caller try the other addresses of its invitation ticket.
+        # The kind "older" makes the caller try the other addresses of its ticket.
         raise Denied("older", "that member is a relay: joining through it needs gossipd 0.4.0")
 
     admit = _refuse
@@ -85,9 +83,7 @@ class RelayNode:
         log.log(level, "%s %s", kind, " ".join(f"{key}={value}" for key, value in data.items()))
 
     def note(self, peer: str, body: bytes) -> None:
-        """Drop a small message from a neighbour. Only members of older releases send one to a
-        relay.
-        """
+        """Drop a note. Only members of older releases send one to a relay."""
 
     def linked(self, peer: str) -> None:
         """Do nothing: a relay has nothing to tell a new neighbour."""
@@ -100,7 +96,7 @@ class RelayNode:
         """Do nothing, because a relay's certificate determines its network."""
 
     async def provide(self, peer: str, want: Want) -> NoReturn:
-        """Refuse a neighbour's request for a large payload, such as a model."""
+        """Refuse a neighbour's request for a blob."""
         raise FetchFailed("this member only relays")
 
     def use_certificate(self) -> None:
