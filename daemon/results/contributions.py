@@ -1,17 +1,8 @@
-"""Finds out whose training data are in a run's model, and whose are not. The job's status, the
-report and exported models show this.
+"""Finds out whose data are in a run's model, for the status, the report and exported models.
 
-Terms:
-- a *run* is one training of a job, and a *site* is an institution that trains. Its *records* are
-  its training examples;
-- a `Provenance` is something else: the collection of the *statements* that sites have signed about
-  their *part* in a run (`daemon.job.provenance.statements`);
-- a *gap* is a reason why a `Provenance` may not name all contributors. `unrecorded(gaps)` says
-  whether one of them could hide a member;
-- the *tally* is this peer's own count of its rounds and examples. It is None for a run that this
-  peer has not loaded, or that an earlier release has trained.
-
-A member is reported as left out only if no gap could hide its contribution.
+A `Part` is one site's contribution in the provenance (`daemon.job.provenance.statements`). A *gap*
+is a reason why the provenance may not name all contributors. A member is reported as left out only
+if no gap could hide its contribution, which `unrecorded(gaps)` tells.
 """
 
 from __future__ import annotations
@@ -115,19 +106,20 @@ def has_share(job: LocalJob, provenance: Provenance, peer: str) -> bool:
 
 
 def _has_ended(provenance: Provenance) -> bool:
-    """Whether the run has ended, here or at the members from whose statements the record is made.
-    Only then has the record the final model's hash.
+    """Whether the run has ended, here or at the members whose statements are in the provenance.
+    Only then does the provenance have the final model's hash.
     """
     return bool(provenance.model_sha256)
 
 
 def _tally(job: LocalJob, run: str) -> Tally | None:
+    """Return None for a run that this peer has not loaded, or that an earlier release trained."""
     contribution = job.local.contribution
     return contribution.tally if run == contribution.run else read_tally(job.local.store, run)
 
 
 def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
-    """Whether one of these parts belongs to a member: by its id, by the id of its former key, or by
+    """Whether one of the `parts` belongs to a member: by its id, by the id of its former key, or by
     its site.
     """
     members = job.local.overlay.members

@@ -1,11 +1,10 @@
-"""Makes sure that a finished run's checkpoint really holds its final model, before that model is
-exported or evaluated. A *run* is one training of a job.
+"""Makes sure that a finished run's checkpoint has its final model, before an export or evaluation.
 
 After a full disk or a damaged file, the newest readable checkpoint may be an earlier checkpoint. So
 its weights are compared with the hash in the run's stored `Outcome` (`daemon.job.state.run_table`).
-The hash covers the *shared* weights, which peers exchange. If it differs, the model is fetched from
-a *partner* (another peer that trained the run), or the request is refused. Runs without such a
-hash, and imported models, are not checked.
+The hash covers the weights that peers exchange. If it differs, the model is fetched from another
+peer that trained the run, or the request is refused. Runs without such a hash, and imported models,
+are not checked.
 """
 
 from __future__ import annotations
@@ -55,8 +54,8 @@ async def make_final(job: LocalJob, run: str) -> None:
         if await is_final(job, run):
             return
         outcome = job.local.run_table.final_outcome_of(run)
-        # Do not repair the current run. Its training process writes to the same folder, and catches
-        # up by itself.
+        # Do not repair the current run. Its learner writes to the same folder, and catches up by
+        # itself.
         if outcome is not None and run != job.run and await _repair(job, run, outcome):
             return
     raise RpcError(Code.UNKNOWN_RUN, why_not_final(job, run))

@@ -1,14 +1,13 @@
-"""Stores the history of each run (one training of a job): who took part, with which software
-versions, and what happened. A report needs this history when the run has ended, and nothing else
-keeps it. In this module, the history is called the run's *record*. (The key "records" counts
-training examples.)
+"""Stores each run's history: who took part, with which software versions, and what happened.
+
+A report needs this history when the run has ended, and nothing else keeps it.
 
 Rules kept here:
-- the record is in the daemon's database (the *store*), under the run's name. It is written when it
-  changes. Events of training rounds update it at most every LOOK_S seconds;
+- the history is in the store, under the run's name. It is written when it changes. Events of
+  training rounds update it at most every LOOK_S seconds;
 - equal events are only counted, and only the last KEPT different events are kept. So weeks of
   training take kilobytes;
-- about other members, it has only public facts: their names, their rough numbers of examples, and
+- about other members, it has only public facts: their names, their rough numbers of records, and
   why they do not train.
 """
 
@@ -57,13 +56,13 @@ DISTINGUISHING_KEYS = ("peer", "kind", "cause", "state", "order")
 
 
 class MarkedEvent(RecordedEvent, total=False):
-    """An event as it is stored. Events that count as equal have the same `mark`."""
+    """An event as it is stored. Events that count as equal have the same stored key `mark`."""
 
     mark: list[object]
 
 
 async def keep_history(job: LocalJob, application: Application) -> None:
-    """Keep the current run's record up to date. Runs until cancelled."""
+    """Keep the current run's history up to date. Runs until cancelled."""
     run = ""
     history = _empty_history()
     looked_at = -math.inf
@@ -99,13 +98,13 @@ async def keep_history(job: LocalJob, application: Application) -> None:
 
 
 def stored_history(store: JobStore, run: str) -> RunHistory:
-    """Read the record of a run. It has no entries for a run that an earlier release has trained."""
+    """Read a run's history. It has no entries for a run that an earlier release has trained."""
     stored: RunHistory = json.loads(store.get(events_key(run), "{}"))
     return _empty_history() | stored
 
 
 def read_history(store: JobStore, run: str) -> RunHistory:
-    """Read the record of a run for the control API, without the internal `mark` of its events."""
+    """Read a run's history for the control API, without the internal `mark` of its events."""
     history = stored_history(store, run)
     if (outcome := outcome_of(store, run)) is not None:
         history["last"] = cast("ModelFigures", outcome.last) or None
@@ -123,12 +122,12 @@ def _marked_events(history: RunHistory) -> list[MarkedEvent]:
 
 
 def _note_own_state(history: RunHistory, job: LocalJob) -> None:
-    """Copy this peer's model, data and results into the record."""
+    """Copy this peer's model, data and results into the history."""
     progress = job.local.progress
     history.setdefault("began_at", time.time())
     if progress.is_ready:
         history["model"] = progress.model.layout_text
-        # The number of examples follows the data only while rounds are left. Data that are loaded
+        # The number of records follows the data only while rounds are left. Data that are loaded
         # after the end have not trained the model.
         if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
             history["records"] = progress.data.samples
@@ -178,7 +177,7 @@ def _note_members(history: RunHistory, job: LocalJob) -> None:
 
 
 def _note_event(history: RunHistory, event: Event, job: LocalJob) -> None:
-    """Add an event to the record, or count it if an equal event is there."""
+    """Add an event to the history, or count it if an equal event is there."""
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)

@@ -1,13 +1,8 @@
-"""Describes the runs of a job's training scripts, so that the user can compare them in a table. A
-*script* is a user's own training program, and a *run* is one training by it.
+"""Describes the runs of a job's scripts, so that the owner can compare them in a table.
 
-Each submission of a job is a new *version*, with an id such as '3-1f…', where 3 counts the
-submissions. Beware that `posted.run` and the arguments named `run: str` hold such an id. A *row* of
-the table is one run, with its versions from the oldest to the newest; it has several if it was
-interrupted and submitted again. Its *outcome* is stored when it has finished.
-
-An *experiment* is all runs with the same hyperparameters (their *config*). A run's *owners* are the
-members that trained it, or were expected to. The *merge* is the averaging after the last round.
+A *row* of the table is one run, with its versions from the oldest to the newest. It has several if
+it was interrupted and submitted again. `posted.run` and the arguments `run: str` hold a version's
+id. A run's `owners` are the members that trained it, or were expected to.
 
 The descriptions come from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds. Earlier releases kept no such

@@ -1,14 +1,11 @@
-"""Finds the runs that this peer has stored, and exports or evaluates their models without a running
-learner.
+"""Finds this peer's stored runs, and exports or evaluates their models without a running learner.
 
-A *run* is one training of a job. The *learner* is the child process that trains; it may be busy
-with another job, or not run at all. The daemon itself does not import PyTorch. So a checkpoint is
-read in a separate child process (`learner.saved_model`), which gets a `Question` and returns its
-answer. Only one such process runs at a time. The *owner* is the person who runs this peer.
+The learner may be busy with another job, or not run at all, and the daemon does not import PyTorch.
+So a checkpoint is read in a separate child process (`learner.saved_model`), which gets a `Question`
+and returns its answer. Only one such process runs at a time.
 
-A job may *bring code*: its author has put a model's source into it. Such code runs in a sandbox,
-and only as far as the owner allows. The *board* (`JobBoard`) has the owner's limits, and names the
-run that the owner has submitted (`own_run`), whose code is trusted.
+Code that a job brings runs in a sandbox, and only as far as the owner allows. The code of the run
+that the owner has submitted (`board.own_run`) is trusted.
 """
 
 from __future__ import annotations
@@ -137,8 +134,8 @@ class StoredRuns:
                 ' set learner.code = "ask"'
             )
         evaluation = await self._ask(saved)
-        # Tell the caller whether the data are the same as during training. The *tally*, this peer's
-        # account of its training in the run, has a digest of those.
+        # Tell the caller whether the data are the same as during training. The tally has a digest
+        # of those.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
@@ -173,7 +170,7 @@ class StoredRuns:
                 job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
-        # Data must be preprocessed by the same version of gossipd's rules as during training. If
+        # The preparation must have the same version as during training. If
         # that version is unknown (0), the child process gets a text that asks the owner to name it.
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
