@@ -1,14 +1,14 @@
-"""Writes and verifies the audit log, which lists who did what at this peer, such as approvals and
-exports.
+"""Writes and verifies the audit log.
 
 The log is a file of JSON Lines. Each entry contains the hash of the previous entry, so a changed or
-removed entry is noticed. A *run* is one training of a job.
+removed entry is noticed.
 
 The log is not in the database, so that commands can write it without a daemon, and a downgrade or a
 damaged database leaves it intact.
 
 Rules kept here:
-- an entry is on the disk when `append` returns. Processes take turns by a lock on the file;
+- an entry is on the disk when `append` returns. A lock on the file lets one process write at a
+  time;
 - a second file, HEAD, has the number and hash of the newest entry, so entries that were removed
   from the end are noticed too. HEAD is written after the log, so after a crash or in a backup the
   log may be ahead of HEAD;

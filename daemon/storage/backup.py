@@ -1,9 +1,4 @@
-"""Writes a backup (a *copy*) of a data directory as a tar file, and restores such a copy. The *data
-directory* has a peer's keys, database and checkpoints. Its *owner* is the person who runs the peer,
-and *records* are the examples in that person's data.
-
-In this file, a *member* is one entry of the tar file, as in Python's `tarfile`, and not a peer. The
-*audit* log lists the owner's actions.
+"""Writes a backup (a *copy*) of a data directory as a tar file, and restores such a copy.
 
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
@@ -74,14 +69,10 @@ class BackupFailed(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Restored:
-    """The result of a restore.
+    """The result of a restore."""
 
-    `distrusted` has a sentence for each kind of state that was dropped (`stale_state.distrust`).
-    `is_relay` is true if the copy belongs to a relay, and not to a peer that trains.
-    """
-
-    distrusted: dict[str, str]
-    is_relay: bool
+    distrusted: dict[str, str]  # a sentence for each kind of dropped state (`stale_state.distrust`)
+    is_relay: bool  # whether the copy belongs to a relay, and not to a peer that trains
 
 
 def back_up(data_dir: Path, file: Path) -> int:

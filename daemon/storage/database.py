@@ -1,11 +1,9 @@
-"""Wraps the daemon's SQLite database (in WAL mode), which several threads use, on a disk that may
-be full or damaged.
+"""Wraps the SQLite database (in WAL mode), for several threads and a full or damaged disk.
 
 Rules kept here:
 - each write is one transaction, and survives `kill -9` when it has returned;
 - if the disk is full, StoreFull is raised and the database does not change;
-- a damaged database is *rescued* as soon as the damage is noticed: it is replaced by a new file
-  with all rows that can still be read (`rescue`).
+- a damaged database is rescued as soon as the damage is noticed (`rescue`).
 """
 
 from __future__ import annotations

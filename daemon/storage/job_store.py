@@ -1,12 +1,11 @@
-"""Gives each training job its own view of the daemon's database (the `Store`), so that the keys of
-different jobs do not collide.
+"""Gives each job its own view of the store, so that the keys of different jobs do not collide.
 
-The network's *first* job uses the `Store` itself. A job that was *added* later gets a
-`PrefixedStore`, which puts the job's id before its keys.
+The first job uses the `Store` itself. An added job gets a `PrefixedStore`, which puts the job's id
+before its keys.
 
-Some data need no prefix, because they are stored under the unique name of their *run* (one training
-of a job): the metrics of rounds, the steps of differentially private training, and the log of sent
-data. A *notice* is a member's signed message to all others; notices are stored with the job's id.
+Some data need no prefix, because they are stored under the unique name of their run: the metrics of
+rounds, the steps of private training, and the log of sent data. Notices are stored with the job's
+id.
 """
 
 from __future__ import annotations
@@ -20,15 +19,8 @@ T = TypeVar("T")
 
 
 class JobStore(Protocol):
-    """The methods of `Store` that a job uses.
-
-    - `in_thread` runs one of the other methods in a thread, one call at a time.
-    - `get`, `put`, `notices` and `put_notices` are separate for each job (see `PrefixedStore`).
-    - `runs` names the runs with metrics, and `add_rounds` stores the metrics of rounds. `rounds`
-      reads a range of them, `overview` about `points` evenly spread ones, and
-      `first_and_last_round` both ends. Their parameter `job` is the name of a run.
-    - `sent_in_run` says what each peer was sent.
-    - `add_private_steps` and `private_steps` count the steps of differentially private training.
+    """The methods of `Store` that a job uses. `get`, `put`, `notices` and `put_notices` are
+    separate for each job.
     """
 
     async def in_thread(self, call: Callable[..., T], *args: Any) -> T: ...
@@ -53,7 +45,7 @@ class PrefixedStore:
 
     def __init__(self, store: Store, job: str, common: Container[str]) -> None:
         """`job` is the job's id. `common` has the keys that all jobs share, because they hold the
-        user's decisions for the whole peer.
+        owner's decisions for the whole peer.
         """
         self._store = store
         self._prefix = f"job {job} "

@@ -1,9 +1,7 @@
-"""Keeps a *copy* of a data directory before an upgrade converts it, and returns to that copy for
-`gossipd downgrade`.
+"""Keeps a copy of a data directory before an upgrade converts it, for `gossipd downgrade`.
 
-The *data directory* has a peer's keys, database and checkpoints. Its format has a *version*, which
-an upgrade may raise. A copy is a folder inside the data directory, with the database and the
-checkpoints.
+The directory's format has a version, which an upgrade may raise. A copy is a folder inside the data
+directory, with the database and the checkpoints.
 
 Rules kept here:
 - the copy is complete before the conversion begins, and stays until the user deletes it;
@@ -31,8 +29,7 @@ from gossipd.system import files
 from gossipd.system.private import make_private_folder
 
 CHECKPOINTS = "checkpoints"
-# The folder of the jobs beyond the network's first job. Each has a subfolder with its own
-# CHECKPOINTS.
+# The folder of the added jobs. Each has a subfolder with its own CHECKPOINTS.
 ADDED_JOBS = "jobs"
 # The name of a copy's folder. It begins with the database's name, so `gossipd backup` leaves it
 # out.

@@ -1,5 +1,4 @@
-"""Allows only one daemon per data directory (the folder with a peer's keys and database). It uses a
-file lock, which the kernel releases when the process ends.
+"""Allows only one daemon per data directory, by a file lock that ends with the process.
 
 A daemon's lock is exclusive. Commands that read the directory while no daemon runs are *readers*,
 and take a shared lock. A daemon that starts meanwhile waits for them.

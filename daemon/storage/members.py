@@ -1,14 +1,5 @@
 """Stores the member table, so that a restarted daemon finds its network by itself.
 
-A *former* member has been absent for so long that the member table no longer lists it. It is still
-remembered, and this peer still tries to connect to it (*dials* it).
-
-Terms:
-- a member's `MemberEntry` is its signed entry in the table, with its name, addresses and
-  certificates;
-- a *revocation* is a signed statement that excludes a member from the network;
-- an *issuer* is a member that may sign certificates, and the *founder* created the network.
-
 Rules kept here:
 - only changes are written, so an idle daemon does not touch the disk;
 - a member whose certificate is not valid by this machine's clock counts as a former member, but its
@@ -59,7 +50,7 @@ class _NotValidNow:
 
 
 class MemberKeeper:
-    """Loads one member table from the daemon's database (`Store`), and saves its changes."""
+    """Loads one member table from the store, and saves its changes."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -106,7 +97,7 @@ class MemberKeeper:
         self._saved_revocations = remaining | by_key
 
     def remembered(self, signer: Signer | None) -> list[Member]:
-        """Return the other members from before the restart whose records `signer` accepts now. The
+        """Return the other members from before the restart whose entries `signer` accepts now. The
         others may be added later by `returned`.
         """
         members = []
@@ -154,7 +145,7 @@ class MemberKeeper:
         return [member for member in valid if self._has_valid_entry(member, signer)]
 
     def _has_valid_entry(self, member: Member, signer: Signer) -> bool:
-        """Whether a member's record is correctly signed, with a certificate that is valid now. If
+        """Whether a member's entry is correctly signed, with a certificate that is valid now. If
         only the time is wrong, the member is noted in `_not_valid_now`.
         """
         entry = member.entry

@@ -1,13 +1,10 @@
-"""Makes the data directory (the folder with a peer's keys, database and logs) inaccessible to the
-other users of this machine.
+"""Makes the data directory inaccessible to the other users of this machine.
 
 Only the directory's own mode changes. That protects all files in it, whichever user owns them, and
 disables the entries of a POSIX access control list too. On Windows, the files inherit its ACL.
 
 A directory that cannot be closed is still used, with a warning: a container's volume often belongs
 to root, and no other user can reach it.
-
-`page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 """
 
 from __future__ import annotations

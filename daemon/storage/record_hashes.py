@@ -1,18 +1,15 @@
-"""Lists and deletes the hashes of the user's *records* (the examples in the training data) that
-gossipd keeps in its data directory. These hashes are as sensitive as the data, because trying all
-likely values reverses them. So backups leave them out, and a deletion of the data covers them. They
-are stored in three places:
+"""Lists and deletes the hashes of the owner's records that gossipd keeps in its data directory.
+
+These hashes are as sensitive as the data, because trying all likely values reverses them. So
+backups leave them out, and a deletion of the data covers them. They are stored in three places:
 
     place                            what it is for
     approved_records/                comparing a study's totals with earlier ones
     beside each run's checkpoints    keeping held-out records apart from trained ones
     DIGEST_KEYS in the database      naming the records that an owner has approved
 
-A *digest* of all records is the sum of their hashes. It is sensitive too, because the difference of
+The digest of all records is the sum of their hashes. It is sensitive too, because the difference of
 two digests can be the hash of one record.
-
-A *run* is one training of a job. A study's *totals* are sums over the records of all its
-institutions. The network's first job has the id ''.
 """
 
 from __future__ import annotations
@@ -40,8 +37,8 @@ _STATE = re.compile(r"[0-9]+-([0-9a-f]*)-[0-9a-f]+\.(?:npz|cells)|([0-9a-f]*)\.p
 
 
 def files_by_job(data_dir: Path) -> dict[str, list[Path]]:
-    """List the files with hashes, by their job's id. This includes the copies that are kept for
-    `gossipd downgrade`.
+    """List the files with hashes, by their job's id ('' for the first job). This includes the
+    copies that are kept for `gossipd downgrade`.
     """
     files = defaultdict(list)
     for path in sorted(data_dir.glob(f"{APPROVED_RECORDS}/*")):
@@ -67,7 +64,7 @@ def delete_digests(db: sqlite3.Connection) -> None:
 
 def note_deletion(db: sqlite3.Connection) -> None:
     """Record that the hashes were deleted, and delete the digests. Each job's next totals then wait
-    for the user's approval.
+    for the owner's approval.
     """
     db.execute("INSERT OR REPLACE INTO meta VALUES (?, ?)", (DELETED_AT, repr(time.time())))
     delete_digests(db)

@@ -1,5 +1,4 @@
-"""Repairs the daemon's damaged SQLite database: it builds a new database from all rows that can
-still be read. The *owner* is the person who runs this peer.
+"""Repairs a damaged SQLite database: builds a new database from all rows that can still be read.
 
 Theory of operation. SQLite reads a table from its root page downwards. One damaged page can hide
 thousands of intact rows, and a damaged first page hides all of them; Python has no access to the
@@ -8,9 +7,8 @@ table that it can read completely. Then this module scans the file's leaf pages 
 other tables, and recognises them by the types of their columns. The file format is that of
 https://www.sqlite.org/fileformat2.html.
 
-A *page* is one block of the database file. A *leaf* page holds rows, each in a *cell*. The *rowid*
-is SQLite's own number for a row; the code calls it `number`. A row is *sound* if its texts have no
-damaged characters. A table is *lost* if some of its rows may be missing.
+A page is one block of the database file. A leaf page holds rows, each in a cell. A row is *sound*
+if its texts have no damaged characters. A table is *lost* if some of its rows may be missing.
 
 Rules kept here:
 - the damaged file is kept until the owner deletes it;

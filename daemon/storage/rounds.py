@@ -1,5 +1,4 @@
-"""Writes the metrics of training rounds to the daemon's database (the *store*), in the background
-and in order.
+"""Writes the metrics of training rounds to the store, in the background and in order.
 
 Rules kept here:
 - a round is written at once, unless another round was written in the last WRITE_S seconds. So very

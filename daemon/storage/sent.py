@@ -1,8 +1,6 @@
-"""Logs what has left this machine: which peer was given what, how much of it, and when. The owner
-reads this log with `gossipctl privacy sent`.
+"""Logs what has left this machine: which peer was given what, how much of it, and when.
 
-The *owner* is the person who runs this peer. A *run* is one training of a job, and a *blob* is a
-large payload such as a model. The entries are kept in the daemon's database (the *store*).
+The owner reads this log with `gossipctl privacy sent`.
 
 Rules kept here:
 - an entry adds up one hour for one peer, run and kind of data, so that weeks of training take only
@@ -33,8 +31,8 @@ HOUR_S = 3600
 # A message that contains a mean gradient gets a second entry of this kind. Its bytes are counted in
 # the message's own entry.
 GRADIENT = "gradient"
-# Followed by a ticket's id, this stands in place of a peer: the holder of that ticket (an
-# invitation) was shown the job before joining.
+# Followed by a ticket's id, this stands in place of a peer: the holder of that ticket was shown the
+# job before joining.
 TICKET = "ticket "
 
 

@@ -1,10 +1,9 @@
-"""Handles *stale* state: stored data that were restored from an earlier time. There is one rule:
-trust nothing that may have changed since.
+"""Handles data that were restored from an earlier time: trust nothing that may have changed since.
 
-Older state comes back from a backup, from the copy that `gossipd downgrade` returns to, and from
-the remains of a damaged database. Each calls `distrust` before the database is used, and says which
-parts are stale. A restored snapshot of the whole machine is noticed only while the daemon runs
-(`daemon.snapshots`). `ITEMS` lists what grants or protects something in those parts:
+Such *stale* state comes back from a backup, from the copy that `gossipd downgrade` returns to, and
+from the remains of a damaged database. Each calls `distrust` before the database is used, and says
+which parts are stale. A restored snapshot of the whole machine is noticed only while the daemon
+runs (`daemon.snapshots`). `ITEMS` lists what grants or protects something in those parts:
 
     item             what happens                            way forward
     tickets          all are cancelled                       network.invite
@@ -25,14 +24,6 @@ Totals also wait after the owner has deleted the hashes of any job's records (`r
 
 The database may be that of any earlier release, and such a release opens it after a downgrade. So
 this module works on tables and keys, and writes only what earlier releases understand or ignore.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *ticket* is a secret text with which a new peer joins the network;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- a *private* job uses differential privacy, and ε is its privacy budget;
-- the *store* is the daemon's database on disk;
-- a *withdrawal* is the owner's decision to take no part in a job.
 """
 
 from __future__ import annotations
@@ -168,7 +159,7 @@ def _drop_allowed_names(db: sqlite3.Connection) -> str:
 
 
 def _hold_jobs(db: sqlite3.Connection) -> str:
-    # The first job waits even if it is not known yet. Any other unknown job needs no mark, because
+    # The first job waits even if it is not known yet. Any other unknown job needs no flag, because
     # the owner has to join it anyway.
     added_jobs = _read(db, "added_jobs", dict[str, dict[str, Any]]) or {}
     joined = [job for job, terms in added_jobs.items() if terms.get("joined")]

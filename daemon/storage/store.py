@@ -1,18 +1,8 @@
-"""Defines `Store`, which holds a peer's persistent state in one SQLite database in the data
-directory.
+"""`Store` holds a peer's persistent state in one SQLite database in the data directory.
 
-This module has the tables and their queries; `database` has transactions and their failures.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *ticket* is a secret text with which a new peer joins the network. The code calls a stored
-  ticket an `Invitation`, and the table `redeemed` lists which peers have used it;
-- a *revocation* is a signed statement that excludes a member from the network;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- the table `meta` has simple keys and values (`get`, `put`);
-- in the table `rounds` and its methods, `job` is the name of a run;
-- a *former* member has been away for so long that the member table no longer lists it.
+This module has the tables and their queries; `database` has transactions and their failures. The
+table `meta` has simple keys and values (`get`, `put`). `invitations` has the tickets that were made
+here, and `redeemed` the peers that have used them. The column `job` of `rounds` has a run's name.
 
 Rules kept here:
 - calls block on the disk, so the event loop uses `in_thread`;
@@ -107,20 +97,13 @@ class Round:
 
 @dataclass(frozen=True, slots=True)
 class Sent:
-    """What one peer was sent in one hour.
+    """What one peer was sent in one hour."""
 
-    - `hour`: the hour, counted since 1970 in UTC.
-    - `peer`: the receiver's id.
-    - `run`: the run that the data belong to.
-    - `what`: the kind of data, such as "model".
-    - `first_round`, `last_round`: the range of rounds that the data come from.
-    - `messages`, `bytes`: how much was sent.
-    """
-
-    hour: int
-    peer: str
+    hour: int  # counted since 1970 in UTC
+    peer: str  # the receiver's id
     run: str
-    what: str
+    what: str  # the kind of data, such as "model"
+    # The range of rounds that the data come from.
     first_round: int
     last_round: int
     messages: int
@@ -143,16 +126,11 @@ class Sent:
 
 @dataclass(frozen=True, slots=True)
 class PrivateSteps:
-    """A number of training steps with differential privacy, in one run.
-
-    - `noise`: the standard deviation of the noise, relative to the clipping norm.
-    - `rate`: the probability that a training example is in a step.
-    - `steps`: the number of steps.
-    """
+    """A number of training steps with differential privacy, in one run."""
 
     run: str
-    noise: float
-    rate: float
+    noise: float  # the standard deviation of the noise, relative to the clipping norm
+    rate: float  # the probability that a record is in a step
     steps: int
 
     def to_json(self) -> TakenSteps:
@@ -162,18 +140,12 @@ class PrivateSteps:
 
 @dataclass(frozen=True, slots=True)
 class Invitation:
-    """A ticket that this peer has made.
+    """A ticket that this peer has made."""
 
-    - `hash`: the hash of its secret.
-    - `role`: the role that a new member gets with it.
-    - `uses`: how many peers may use it.
-    - `expires_at`: when it expires, in Unix seconds; 0 if it was cancelled.
-    """
-
-    hash: str
-    role: Role
-    uses: int
-    expires_at: int
+    hash: str  # of its secret
+    role: Role  # the role that a new member gets with it
+    uses: int  # how many peers may use it
+    expires_at: int  # in Unix seconds; 0 if it was cancelled
 
 
 class Store:
@@ -264,12 +236,12 @@ class Store:
         )
 
     def members(self) -> list[dict[str, Any]]:
-        """The stored member records."""
+        """The stored member entries."""
         rows = self._db.read("SELECT record FROM members ORDER BY peer_id")
         return [json.loads(row[0]) for row in rows]
 
     def put_members(self, records: Iterable[tuple[str, dict[str, Any]]], gone: list[str]) -> None:
-        """Store changed member records, and delete the records of the peers in `gone`."""
+        """Store changed member entries, and delete those of the peers in `gone`."""
         rows = [(peer, json.dumps(record)) for peer, record in records]
         self._db.write(
             ("INSERT OR REPLACE INTO members VALUES (?, ?)", rows),
@@ -277,16 +249,14 @@ class Store:
         )
 
     def former_members(self) -> list[dict[str, Any]]:
-        """The stored records of former members."""
+        """The stored entries of former members."""
         rows = self._db.read("SELECT value FROM meta WHERE key GLOB ?", (_former_key("*"),))
         return [json.loads(row[0]) for row in rows]
 
     def put_former_members(
         self, records: Iterable[tuple[str, dict[str, Any]]], gone: Iterable[str]
     ) -> None:
-        """Store the records of new former members, and delete the records of the peers in
-        `gone`.
-        """
+        """Store the entries of new former members, and delete those of the peers in `gone`."""
         rows = [(_former_key(peer), json.dumps(record)) for peer, record in records]
         self._db.write(
             ("INSERT OR REPLACE INTO meta VALUES (?, ?)", rows),
@@ -392,9 +362,7 @@ class Store:
         return _rounds(rows[::-1])
 
     def first_and_last_round(self, job: str) -> list[dict[str, Any]]:
-        """Return the metrics of a run's oldest and newest stored round. The final averaging after
-        the last round does not count.
-        """
+        """Return the metrics of a run's oldest and newest stored round, without the merge."""
         query = (
             "SELECT at, round, data FROM rounds WHERE job = ?"
             " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
