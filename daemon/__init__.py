@@ -1,9 +1,10 @@
-"""The daemon: the process that runs at each peer. It has the configuration, the control API, the
-database and the training jobs. A job connects the *overlay* (the peer-to-peer network) to a
-*learner* (a child process that runs PyTorch).
+"""The daemon: a peer's configuration, control API, database and jobs.
+
+Start reading at `main`, which creates all parts. The *node* (`Node`) holds those that depend on the
+peer's key and network, and the *catalogue* holds its jobs. The first job's id is ''.
 
 The daemon does not import torch. From the package `learner`, it uses only the modules that are
-listed there as free of torch. `main` creates all parts.
+listed there as free of torch.
 
 The library python-daemon also has a package called `daemon`, and both may be installed. So this
 file is installed as daemon.py (see setup.py). If Python finds this file first, it also offers that

@@ -1,6 +1,6 @@
-"""Watches this machine's network addresses, and tells the other members when they change: for
-example in another network, with a cable, or when a VPN comes and goes. `node` is the whole running
-daemon.
+"""Watches this machine's network addresses, and tells the other members when they change.
+
+They change in another network, with a cable, or when a VPN comes and goes.
 
 Rules kept here:
 - Linux reports every change (rtnetlink(7)); elsewhere the addresses are compared now and then;
@@ -29,7 +29,7 @@ log = logging.getLogger("gossipd")
 SETTLED_S = 0.3
 # The time between two comparisons on systems that report no changes.
 COMPARE_S = 10.0
-# The database key for an address that the user has entered on the peer's web page.
+# The store's key for an address that the user has entered on the page.
 NAMED = "named_address"
 
 

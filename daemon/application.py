@@ -1,17 +1,7 @@
-"""Defines `Application`, the interface through which the daemon uses the package `gossipd_study`,
-and finds that package.
+"""The interface through which the daemon uses the package `gossipd_study`.
 
-A *study* is a training job among named institutions (its *sites*). The package `gossipd_study` is
-an application on top of the daemon. It adds a web *page*, API methods, and *totals*: sums over the
-records of all sites, from which a study computes its *answer* (its statistics). There is only this
-one application, so it is found by name, without a registry.
-
-Without the package, a daemon trains as usual, and refuses every job that has totals.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- a `Node` is the running daemon with its overlay and jobs; it can be restarted within the process.
+There is only this one application, so it is found by name, without a registry. Without the package,
+a daemon trains as usual, and refuses every job that has totals.
 """
 
 from __future__ import annotations
@@ -64,15 +54,11 @@ class ControlServer:
 
 @dataclass(frozen=True, slots=True)
 class Upload:
-    """A copy of the owner's data that was uploaded on the page.
-
-    `needed_by` has the ids of the jobs that will need it. `chosen_for` has the ids of the jobs for
-    which the owner is choosing it right now.
-    """
+    """A copy of the owner's data that was uploaded on the page."""
 
     folder: Path
-    needed_by: frozenset[str]
-    chosen_for: frozenset[str]
+    needed_by: frozenset[str]  # the ids of the jobs that will need it
+    chosen_for: frozenset[str]  # the ids of the jobs for which the owner is choosing it right now
 
 
 class Application:

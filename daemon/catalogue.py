@@ -1,34 +1,18 @@
-"""Defines `Catalogue`, which holds all training jobs of this peer by their ids, runs them, and
-passes the overlay's messages to them.
-
-A network has a *first* job, whose id is ''. Further jobs can be *added*. A job is *posted* once its
-settings have been submitted. An owner's *terms* say whether this peer trains an added job, and on
-which data.
+"""Holds all jobs of this peer by their ids, runs them, and passes the overlay's messages to them.
 
 Theory of operation. All members know all jobs, and pass them on. Members that train an added job
-say so (`participation`), and want links to their partners in its mixing graph. Everything else,
-from the approval to the last round, is the same `LocalJob` for each.
+say so (`job.posting.participation`), and want links to their partners in its mixing graph.
+Everything else, from the approval to the last round, is the same `LocalJob` for each.
 
-This module and `daemon.job.added_group` handle how the first job differs: its messages are not
-wrapped in an envelope with the job's id, and its keys in the store have no prefix. The member table
-says who trains it, and its notices also carry the topics that concern the whole network.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *note* is a small message to one neighbour;
-- the *store* is the daemon's database on disk;
-- the *owner* is the person or organization that runs a peer;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- the *averages* are calls of `average`, which compute means of tensors without a job.
+This module and `daemon.job.added_group` handle how the first job differs. Its id is '', its
+messages are not wrapped in an envelope with that id, and its keys in the store have no prefix. The
+member table says who trains it, and its notices also carry the topics of the whole network.
 
 Rules kept here:
-- a job that is not known yet is kept only if its author may submit jobs;
-- new terms for an added job begin a new `LocalJob`, which goes on from the checkpoint;
-- an added job outlives its author: if the member that submitted it is revoked, the job stays at the
-  peers that have it, but is not passed on;
+- a job that is not known yet is kept only if its leader may submit jobs;
+- new `Terms` for an added job begin a new `LocalJob`, which goes on from the checkpoint;
+- an added job outlives its leader: if the leader is revoked, the job stays at the peers that have
+  it, but is not passed on;
 - peers before protocol version 17 know the first job only.
 """
 
@@ -88,18 +72,12 @@ LEFT = "left_first_job"  # the store's key that says whether this peer has left 
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """What the owner has chosen for an added job.
+    """What the owner has chosen for an added job."""
 
-    - `joined`: whether this peer trains the job.
-    - `data`: its data source; '' for the same as in the first job.
-    - `script`: the command of its training script, or ''.
-    - `priority`: if jobs cannot run at the same time, a higher priority goes first. The first job
-      has 0.
-    """
-
-    joined: bool = False
-    data: str = ""
-    script: str = ""
+    joined: bool = False  # whether this peer trains the job
+    data: str = ""  # its data source; '' for the same as in the first job
+    script: str = ""  # the command of its training script, or ''
+    # If jobs cannot run at the same time, a higher priority goes first. The first job has 0.
     priority: int = 0
 
 
@@ -110,7 +88,7 @@ class _Added:
     """
 
     job: LocalJob
-    peer: AddedPeer  # this peer's state in the job; `peer.group` is the job's view of the overlay
+    peer: AddedPeer  # this peer's state in the job
     terms: Terms
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
@@ -119,7 +97,7 @@ class _Added:
 
 
 class Catalogue:
-    """All jobs of the network, and the averages. Implements the overlay's `Listener`."""
+    """All jobs of the network, and the calls of `average`. Implements the overlay's `Listener`."""
 
     def __init__(
         self,
@@ -133,7 +111,7 @@ class Catalogue:
         clock: Callable[[], float],
     ) -> None:
         """`start_learner(config)` returns the function that starts learners for one job. `clock`
-        gives the Unix time, by which jobs take turns.
+        gives the Unix time, by which jobs get their time slices.
         """
         self._overlay = overlay
         self._store = store
@@ -339,7 +317,7 @@ class Catalogue:
         return added.job
 
     async def draft(self) -> LocalJob:
-        """Return an added job for which nothing is posted yet, so that the page can plan it.
+        """Return an added job for which nothing is posted yet, so that the page can prepare it.
 
         There is at most one. Raises JobRejected, StoreFailed."""
         async with self._lock:
@@ -379,7 +357,7 @@ class Catalogue:
             await before.job.save()
             before.scope.cancel()
             await before.ended.wait()
-            self._places.want(job.id, None)  # the old job no longer needs a turn to run a learner
+            self._places.want(job.id, None)  # the old job no longer needs a time slice
             await self._begin(added)
         # Mark that the owner has left, so that a restore from an older snapshot is detected.
         if not terms.joined:
@@ -394,7 +372,7 @@ class Catalogue:
         await job.stop(False)
 
     async def _take_part_in_first(self, joined: bool) -> None:
-        """Join or leave the first job. Store the choice, and put it into the member record."""
+        """Join or leave the first job. Store the choice, and put it into the member entry."""
         if self._overlay.members.me.learner != joined:
             await self._store.in_thread(self._store.put, {LEFT: "" if joined else "yes"})
             self._overlay.describe_me(learner=joined)
@@ -469,7 +447,7 @@ class Catalogue:
         self._overlay.send_note(peer, NOTES.encode(InJob(job_id, NOTES.encode(JobRequest()))))
 
     def _accept_new_job(self, peer: str, job_id: str, offer: JobOffer) -> None:
-        """Keep a new job, if its author may submit it."""
+        """Keep a new job, if its leader may submit it."""
         if len(self._added) >= MAX_KNOWN:
             return
         added = self._open(job_id, Terms())
@@ -534,9 +512,8 @@ def has_revoked_author(job: LocalJob) -> bool:
 def _is_shown(job: LocalJob) -> bool:
     """Whether an added job is listed.
 
-    A job is removed by an *order*, a member's command to all peers. The orders of a revoked member
-    do not count any more. But a job that such a member has removed does not return because of the
-    revocation.
+    The orders of a revoked member do not count any more. But a job that such a member has ordered
+    to be removed does not return because of the revocation.
     """
     if job.posted is None:
         return False
@@ -551,7 +528,7 @@ def _config_of(config: Config, job_id: str, terms: Terms) -> Config:
     if terms.joined:
         folder.mkdir(parents=True, exist_ok=True)
     # The data come from the terms, or else from the first job's settings. Settings that were chosen
-    # on the web page replace them, unless the terms name another source.
+    # on the page replace them, unless the terms name another source.
     data_of_terms = DataSettings(source=terms.data, matchings=config.data.matchings)
     data = data_of_terms if terms.data else config.data
     chosen = read_chosen_data(folder)

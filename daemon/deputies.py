@@ -1,10 +1,7 @@
-"""Gives a copy of the network's key to a *deputy*, so that the network outlives its founder's
-machine.
+"""Gives the network's key to a deputy, so that the network outlives its founder's machine.
 
-The *founder* is the member that created the network. It holds the private key of the network's
-certificate *authority*, with which members are admitted. A deputy gets that key in a *notice*, a
-signed message that all members pass on. With the key, it can later certify itself as a founder
-(`Credentials.take_over`), so no member has to be invited again. `node` is the whole running daemon.
+A deputy gets the authority's private key in a notice. With it, the deputy can later certify itself
+as a founder (`Credentials.take_over`), so no member has to be invited again.
 
 Rules kept here:
 - the founder encrypts the key for each deputy. A deputy that is away gets it later, from any

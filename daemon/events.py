@@ -1,8 +1,6 @@
-"""Defines the event log: numbered events, such as a finished round or a lost link. They are kept in
-memory for some time, and API clients can poll them or subscribe to them.
+"""The event log: numbered events in memory, which API clients poll or subscribe to.
 
-A reader's *cursor* is the number of the last event that it has seen, or 0 before the first event. A
-*gap* is an event that stands for lost events.
+A reader's *cursor* is the number of the last event that it has seen, or 0 before the first event.
 
 Rules kept here:
 - the numbers increase by one from event to event. They begin at the Unix time in microseconds, so
@@ -10,11 +8,11 @@ Rules kept here:
   backup;
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
-- a reader with a cursor gets every later event, or else an event of kind `gap`. That holds for
-  polls and subscriptions alike. The log keeps only a cursor for each subscriber, and never waits
-  for a slow subscriber, which may therefore get a gap too;
-- a gap means that events are lost. If a reader asks for only the newest N events (`newest`), the
-  older events are not lost, so leaving them out causes no gap.
+- a reader with a cursor gets every later event, or else a `gap` in place of the lost ones. That
+  holds for polls and subscriptions alike. The log keeps only a cursor for each subscriber, and
+  never waits for a slow subscriber, which may therefore get a gap too;
+- if a reader asks for only the newest N events (`newest`), the older events are not lost, so
+  leaving them out causes no gap.
 """
 
 from __future__ import annotations
@@ -97,14 +95,11 @@ class Subscription:
 class EventLog:
     """The events of one job in this process.
 
-    A daemon can run several jobs: the network's first job, and jobs that were *added* later. The
-    log of the first job also has the events that belong to no job, such as lost links.
+    The log of the first job also has the events that belong to no job, such as lost links.
     """
 
     def __init__(self, clock: Callable[[], float] = time.time, *, job: str = "") -> None:
-        """`job` is the id of a job that was added after the first job, or ''. It is named in the
-        log file with each event.
-        """
+        """`job` is the id of an added job, or ''. It is named in the log file with each event."""
         self.start_seq = 1 + int(clock() * 1e6) % MAX_START_SEQ
         """The cursor before the first event of this process."""
         self.newest_seq = self.start_seq

@@ -1,12 +1,10 @@
-"""Adds the option `--job NAME` to the gossipctl commands that a message suggests to the user. No
-other module does that.
+"""Adds the option `--job NAME` to the gossipctl commands that a message suggests to the user.
 
-A network can have several jobs. Without the option, a command such as `gossipctl job approve` means
-the network's first job, whichever job the advice was about.
+Without the option, a command such as `gossipctl job approve` means the network's first job,
+whichever job the advice was about.
 
-All advice is written without the option. The option is added when the text leaves its job: in the
-job's state, events and status, in the results of `gossipctl doctor`, and in the errors of API
-methods.
+All advice is written without the option. Only this module adds it, when the text leaves its job: in
+the job's state, events and status, in the doctor's results, and in the errors of API methods.
 """
 
 from __future__ import annotations
@@ -43,7 +41,7 @@ def text_with_job(text: str, name: str) -> str:
 
 def with_job(message: Message, name: str) -> Message:
     """Like `text_with_job`, for a `Message`. Only its wording for the terminal changes, because the
-    web page shows no commands.
+    page shows no commands.
     """
     if not name:
         return message

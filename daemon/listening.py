@@ -1,11 +1,4 @@
-"""Chooses the address at which a daemon listens for other peers, and explains why listening has
-failed.
-
-The *founder* is the peer that created its network. `gossipd open` starts a daemon in the
-background, for a user who works with its web page. The *store* is the daemon's database; it
-remembers the host and port of the last start. NOWHERE is the address of a daemon that does not
-listen at all.
-"""
+"""Chooses the address at which a daemon listens for other peers, and explains listening errors."""
 
 from __future__ import annotations
 
@@ -25,7 +18,7 @@ T = TypeVar("T")
 
 
 def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool:
-    """Whether it is still open if this daemon will lead its own network or join another network.
+    """Whether it is still open if this daemon will found its own network or join another network.
 
     That is the case if `gossipd open` has created it, and it has neither invited nor joined other
     peers yet. Such a daemon needs no port so far. If it joins others, it will never need a port.
@@ -41,7 +34,7 @@ def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool
 
 
 def listen_address(config: Config, store: Store) -> str:
-    """Return the address to listen on.
+    """Return the address to listen on, or NOWHERE if this peer only dials.
 
     If the configuration names a host and a port, that address is used. Otherwise:
     - the host is the configured host, if there is one. Else it is all interfaces if this peer joins

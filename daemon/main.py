@@ -1,10 +1,8 @@
 """The composition root: creates all parts of a daemon, runs it, and ends it.
 
-The daemon locks the data directory, opens its database (the *store*), joins its network
-(`joining`), listens, restores its state, serves the control API and trains. All parts that depend
-on its key or its network belong to a `Node`. To change the key or the network, the daemon creates a
-new node in the same process. The *overlay* is the peer-to-peer network, and a *learner* is a child
-process that trains.
+The daemon locks the data directory, opens its store, joins its network (`identity.joining`),
+listens, restores its state, serves the control API and trains. To change its key or its network,
+it creates a new node in the same process.
 
 On SIGTERM or SIGINT it leaves the network and saves the model, which takes seconds, or longer for a
 large model. A second signal ends the process at once.
@@ -315,9 +313,8 @@ async def _join_network(
 def _own_entry(config: Config, store: Store, credentials: Credentials, network: str) -> MemberEntry:
     """Build this peer's entry for the member table.
 
-    Its *incarnation* is the entry's version number, as in the SWIM protocol: the higher one wins.
-    At each start it increases by a random step. So two daemons with copies of the same data
-    directory get different incarnations, and notice each other.
+    At each start its incarnation increases by a random step. So two daemons with copies of the same
+    data directory get different incarnations, and notice each other.
     """
     peer_id = credentials.peer_id
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)

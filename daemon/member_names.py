@@ -1,13 +1,9 @@
-"""Finds the member that a user means by a typed *word*: an id, a site or a name. All commands and
-API methods use this module for that.
-
-A *site* is an institution's name, which an *issuer* (a member that may certify others) has put into
-a member's certificate.
+"""Finds the member that a user means by a typed word, for all commands and API methods.
 
 A word means the first of these that applies:
 1. a whole id, which only the holder of the key can have;
-2. a site, which only an issuer can give. It means the member that is certified for it, and no
-   member while there is none;
+2. a site, which only an issuer can put into a certificate. It means the member that is certified
+   for it, and no member while there is none;
 3. a name that a member has chosen, or the beginning of an id. Any member can choose any name, so
    neither has priority.
 
@@ -33,15 +29,13 @@ MAX_QUOTED = 64  # a refusal quotes at most this many characters of a word
 
 @dataclass(frozen=True, slots=True)
 class KnownMember:
-    """A member that a word can mean. `peer` is its id. `state` is '' if the member table has
-    forgotten it.
-    """
+    """A member that a word can mean."""
 
-    peer: str
+    peer: str  # its id
     name: str = ""
     host: str = ""  # the name without its port, if it has the default form host:port
     site: str = ""
-    state: str = ""
+    state: str = ""  # '' if the member table has forgotten it
     is_revoked: bool = False
 
 

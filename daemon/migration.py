@@ -1,6 +1,4 @@
-"""Opens the database (the *store*) of a data directory, and converts the directory if an earlier
-release has written it. A *run* is one training of a job, and a *notice* is a member's signed
-message to all others.
+"""Opens a data directory's store, and converts the directory if an earlier release has written it.
 
 The database's `user_version` is the version of the whole directory. Rules kept here:
 - every release has a version of its own, even if it converts nothing. It may store jobs and
@@ -19,8 +17,6 @@ The versions:
 - 4: checkpoints have format 2 (`learner.metadata.checkpoint_contents`). Those of format 1 stay
   readable, so nothing is converted;
 - 5: notices can have a signature for their job. Those without one stay valid.
-
-The store's key "job_offer" has the network's current job, with its version number and its text.
 """
 
 from __future__ import annotations

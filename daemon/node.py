@@ -1,15 +1,7 @@
-"""Defines `Node`, which holds the parts of a running daemon: its overlay, store, credentials and
-jobs. The control API's methods work on it.
+"""`Node` holds a running daemon's overlay, store, credentials and jobs, for the control API.
 
-A node can be *restarted* within the same process, for example to change its key or its network.
+A node can be restarted within the same process, for example to change its key or its network.
 `daemon.main` then builds a new node, which is its *successor*.
-
-The *overlay* is the peer-to-peer network, the *store* is the daemon's database, and the *catalogue*
-holds all training jobs. A *revocation* excludes a member from the network.
-
-An *issuer* is a member that may admit others. It gives them a *ticket*, a secret line of text that
-they exchange for a certificate. A *site* is an institution, whose name can be in a ticket and in a
-certificate.
 """
 
 from __future__ import annotations
@@ -70,7 +62,6 @@ class Node:
         clock: Callable[[], float] = time.time,
     ) -> None:
         """Some of the arguments:
-        - `application`: the interface to the package `gossipd_study`.
         - `keeper`: stores the known members and the revocations.
         - `transport`: carries the overlay's links.
         - `signer`: signs for this member; None in a network without certificates.
@@ -144,9 +135,7 @@ class Node:
         self.overlay.describe_me()
 
     async def keep_sites(self) -> None:
-        """Run `SiteTickets.keep`, which tracks the institutions that are invited. Only for a
-        network with certificates.
-        """
+        """Run `SiteTickets.keep`, which tracks the invited sites. Needs certificates."""
         await self.site_tickets.keep(partial(take_site, self))
 
     def restart(self) -> None:

@@ -1,9 +1,8 @@
-"""Lets a running daemon (a `Node`) enter its network, save the member table regularly, and leave
-the network.
+"""Lets a node enter its network, save the member table regularly, and leave the network.
 
-A training job can be given on the daemon's command line. It is *posted* (submitted to the network)
-only if the network has no job yet. A peer that joins an existing network learns that only some
-seconds after its first link, so its job is *deferred* until then.
+A job on the daemon's command line is posted only if the network has no job yet. A peer that joins
+an existing network learns that only some seconds after its first link, so its job is deferred until
+then.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""Shows a training job to a peer that has been invited, before that peer joins the network. So its
-user can first check the local data against the job.
+"""Shows a job to the holder of a ticket, before that peer joins the network.
 
-The invited peer proves its invitation with a *ticket*. Each preview is entered into this peer's log
-of sent data. A job's *attachments* are its long column descriptions and its code, which are stored
-apart from the job. The *catalogue* holds all jobs: the network's *first* job, and jobs that were
-*added* later.
+So its owner can first check the local data against the job. Each preview is entered into this
+peer's log of sent data.
 """
 
 from __future__ import annotations
@@ -18,7 +15,8 @@ from learner.schema import SchemaError
 from overlay.enrolment.messages import MAX_PREVIEW_BYTES, Denied
 from overlay.enrolment.preview import Preview
 
-# The time limit for fetching a job's attachments, if this peer has never needed them.
+# The time limit for fetching a job's attachments (its long column descriptions and its code), if
+# this peer has never needed them.
 ATTACHMENTS_S = 20.0
 
 

@@ -1,8 +1,5 @@
 """Serves GET /metrics: the daemon's current metrics in Prometheus' text format (version 0.0.4).
 
-A `Figure` here is the definition of one metric. `node` is the whole running daemon. A network has a
-first job, and can have *added* jobs beside it. A *round* is one cycle of training and averaging.
-
 Rules kept here:
 - names follow https://prometheus.io/docs/practices/naming/: base units, ratios from 0 to 1, times
   as Unix time;

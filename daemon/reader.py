@@ -1,19 +1,12 @@
-"""A program that serves the control API for a data directory whose daemon is not running, so that
-`gossipctl` can still show and export results.
+"""A program that serves the control API for a data directory whose daemon is not running.
 
     python -m daemon.reader DATA_DIR FOLDER
 
-It builds a real `Node` (the daemon's main object) with the control API's own methods, but starts
-none of its background tasks. `gossipctl` starts this program, locks the directory for it
+With it, `gossipctl` can still show and export results. It builds a real node with the control API's
+own methods, but starts none of its background tasks. `gossipctl` locks the directory for it
 (`storage.lock.reading`), and gives it an empty FOLDER for its socket and temporary files. The
 program prints one line of JSON, with the path of its `socket` or with an `error`, and ends when its
 standard input is closed.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *store* is the daemon's database on disk;
-- a *withdrawal* is the user's decision to take no part in a job.
 
 Rules kept here:
 - it has no port and no links, starts no learner and downloads nothing. So it does not matter
@@ -22,7 +15,7 @@ Rules kept here:
   are read where they are;
 - it offers only the API methods that are marked with `WithoutDaemon`: methods that read, exports,
   the deletion of checkpoints, and withdrawals. (If a withdrawal needed a daemon, that daemon would
-  begin to train first.) Beyond that, it writes only the audit log, and a note in the database if
+  begin to train first.) Beyond that, it writes only the audit log, and an entry in the database if
   hashes of the data were deleted.
 """
 

@@ -1,8 +1,4 @@
-"""Starts and ends the process that serves the control API for a data directory whose daemon is not
-running (`daemon.reader`).
-
-`gossipctl` uses it to show and export results without a daemon.
-"""
+"""Starts and ends `daemon.reader`, through which `gossipctl` reads results without a daemon."""
 
 from __future__ import annotations
 

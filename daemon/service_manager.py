@@ -1,5 +1,4 @@
-"""Reports the daemon's state to systemd, for a service with Type=notify (sd_notify(3)). Without
-systemd, nothing happens."""
+"""Reports the daemon's state to systemd, for a service with Type=notify (sd_notify(3))."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
-"""Handles the signals that a daemon gets: SIGTERM and SIGINT stop it, and SIGHUP reloads its
-configuration.
+"""Handles the signals that stop a daemon or reload its configuration.
 
-Each signal is first entered into the audit log, the file that lists who did what at this peer.
-`node` is the running daemon.
+Each signal is first entered into the audit log.
 """
 
 from __future__ import annotations
@@ -49,8 +47,8 @@ async def handle_signals(
 
 
 async def _reload(node: Node) -> None:
-    """Read and apply the configuration again. Changes of settings that protect the data (the
-    *policy*) are written to the audit log before they take effect.
+    """Read and apply the configuration again. Changes of settings that protect the data
+    are written to the audit log before they take effect.
     """
     config = node.read_config_again()
     if config is not None:

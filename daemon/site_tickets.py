@@ -1,17 +1,7 @@
-"""Makes sure that each site of a study is represented by the right member. A *study* is a training
-job among named institutions.
+"""Makes sure that each site of a study is represented by the right member.
 
-A *site* is an institution in a study's list of sites, the *roster*. A member gets its site in its
-certificate, by redeeming a *ticket* (a secret invitation) that was made for that site. The
-*founder*, who created the network, takes the first site of its own roster. An *issuer* is a member
-that may make tickets.
-
-Terms:
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *catalogue* holds all jobs of this peer. `shown()` lists the current ones, and `trained()`
-  those of them in which this peer takes part;
-- a member's record has `learner` set if that member trains;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+A member gets its site in its certificate, by redeeming a ticket that was made for that site. The
+founder takes the first site of its own roster.
 
 Rules kept here:
 - a site has one valid ticket at each issuer, for one use: a new ticket cancels the previous ticket;
@@ -167,7 +157,7 @@ class SiteTickets:
     def _why_not_replaced(self, members: list[str]) -> Message:
         """Say why a ticket may not replace these members; empty if it may.
 
-        Revoking an issuer or the leader of a job has further consequences, so the user has to do
+        Revoking an issuer or the leader of a job has further consequences, so the owner has to do
         that explicitly.
         """
         authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
@@ -273,8 +263,7 @@ class SiteTickets:
     def _own_site_to_take(self) -> str:
         """Return the first site of this peer's own roster if it should take that now, or ''."""
         credentials = self._credentials
-        # Only an issuer (`may_enrol`) can take a site, and only if it has no site yet and is no
-        # deputy, a member that holds a copy of the founder's key.
+        # Only an issuer can take a site, and only if it has no site yet and is no deputy.
         if (
             not credentials.may_enrol
             or credentials.deputy_key is not None

@@ -1,22 +1,20 @@
-"""Detects that this peer's data directory was *set back* to an earlier state, as by restoring a
-snapshot of its virtual machine.
+"""Detects that the data directory was set back, as by restoring a snapshot of a virtual machine.
 
 Theory of operation. Nothing in the directory itself can show such a restore. But the other members
-keep what this peer has signed, and return it on each new link. Such a signed message is called a
-*word* here. If the daemon's database (the *store*) does not know a word, the store must be older
-than that word. It is then treated like a restored backup (`daemon.storage.stale_state`). The words
-are the jobs that this peer has submitted, and some of its *notices* (signed messages to all
-members): the notices on *binding* topics (`daemon.job.posting.own_notices`).
+keep what this peer has signed, and return it on each new link. Such a signed message is a *word*:
+a job that this peer has submitted, or its notice on a binding topic
+(`daemon.job.posting.own_notices`). If the store does not know a word, the store must be older than
+that word. It is then treated like a restored backup (`daemon.storage.stale_state`).
 
-Many changes leave no such word: an invitation is used, a member is blocked, privacy budget is
-spent. And the notices about a *run* (one training of a job) are deleted when that run is replaced.
-So each such change is *marked* by a notice with a random text, which belongs to no run. It shows
-the others when something has changed here, but not what.
+Many changes leave no such word: a ticket is used, a member is blocked, privacy budget is spent. And
+the notices about a run are deleted when that run is replaced. So each such change is followed by a
+*change mark*: a notice with a random text, which belongs to no run. It shows the others when
+something has changed here, but not what.
 
 Rules kept here:
 - the jobs stop at once, even if the store cannot be written;
 - a word from before the last restore proves nothing new;
-- a mark that cannot be sent yet is stored, and sent with the next link.
+- a change mark that cannot be sent yet is stored, and sent with the next link.
 """
 
 from __future__ import annotations
@@ -61,8 +59,9 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Sends the marks and handles unknown words, for all jobs of a peer. The jobs call it through
-    the interface `Timeline`. `count` is how often the peer was set back since its start.
+    """Sends the change marks and handles unknown words, for all jobs of a peer.
+
+    The jobs call it through the interface `Timeline`.
     """
 
     def __init__(
@@ -84,7 +83,7 @@ class Snapshots:
         # The time of a detected restore that could not be written to the store yet; 0 if there is
         # none.
         self._pending_restore_at = 0.0
-        self.count = 0
+        self.count = 0  # how often the peer was set back since its start
 
     def mark(self) -> None:
         """Send a mark to the other members after a change, at once if there is a link."""

@@ -1,9 +1,4 @@
-"""The first steps when a daemon or a relay starts: raise the limit of open files, lock the data
-directory, and open its database (the *store*).
-
-A *relay* is a member that only forwards other members' connections. The *data directory* has a
-peer's keys and state.
-"""
+"""The first steps of a daemon or a relay: allow many files, lock the directory, open the store."""
 
 from __future__ import annotations
 
@@ -18,9 +13,8 @@ from daemon.storage.store import Store
 from gossipd.system.machine import allow_open_files
 
 MANY_FILES = 65_536
-# A peer's *incarnation* is the version number of its entry in the member table, as in SWIM. At each
-# start, it rises by a random step up to this size. So two daemons with copies of one data directory
-# almost always get different incarnations, and notice each other.
+# At each start, a peer's incarnation rises by a random step up to this size. So two daemons with
+# copies of one data directory almost always get different incarnations, and notice each other.
 MAX_INCARNATION_STEP = 100
 
 

@@ -1,8 +1,4 @@
-"""Deletes the pretrained models (*bases*) that neither a job of this peer nor a saved run needs.
-
-A *run* is one training of a job, and a *saved* run has a checkpoint. Each base is identified by its
-digest. The *catalogue* holds all jobs of this peer, and the directory of bases.
-"""
+"""Deletes the bases that neither a job of this peer nor a run with a checkpoint needs."""
 
 from __future__ import annotations
 
