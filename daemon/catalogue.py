@@ -300,7 +300,7 @@ class Catalogue:
         names_in_use = [
             added_job.name
             for added_job in self.shown()
-            if added_job.id and not has_revoked_author(added_job)
+            if added_job.id and not has_revoked_leader(added_job)
         ]
         if job.name in names_in_use:
             raise JobRejected(
@@ -503,10 +503,10 @@ class Catalogue:
         return await jobs[-1].provide(peer, want)
 
 
-def has_revoked_author(job: LocalJob) -> bool:
+def has_revoked_leader(job: LocalJob) -> bool:
     """Whether the member that submitted a job was revoked."""
-    author = job.posted and job.posted.brief()["author"]
-    return bool(author and author in job.local.overlay.members.revocations)
+    leader = job.posted and job.posted.brief()["author"]
+    return bool(leader and leader in job.local.overlay.members.revocations)
 
 
 def _is_shown(job: LocalJob) -> bool:
@@ -517,7 +517,7 @@ def _is_shown(job: LocalJob) -> bool:
     """
     if job.posted is None:
         return False
-    if has_revoked_author(job):
+    if has_revoked_leader(job):
         return not (job.is_removed or job.orders.was_removed_by_revoked())
     return not (job.is_removed or job.board.is_void)
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import trio
 
-from daemon.catalogue import Catalogue, has_revoked_author
+from daemon.catalogue import Catalogue, has_revoked_leader
 from daemon.job.local_job import LocalJob
 from daemon.storage.sent import TICKET
 from learner.schema import SchemaError
@@ -47,7 +47,7 @@ def _offered(catalogue: Catalogue) -> list[LocalJob]:
     """List the jobs that a new member gets: all jobs except the added jobs whose leader was
     revoked.
     """
-    return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]
+    return [job for job in catalogue.shown() if not (job.id and has_revoked_leader(job))]
 
 
 def _chosen(catalogue: Catalogue, name: str) -> LocalJob:

@@ -160,14 +160,14 @@ class SiteTickets:
         Revoking an issuer or the leader of a job has further consequences, so the owner has to do
         that explicitly.
         """
-        authors = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
+        leaders = {job.posted.brief()["author"] for job in self._catalogue.shown() if job.posted}
         for peer in members:
             entry = self._overlay.members.get(peer)
             if peer == self._overlay.my_id:
                 return Message("this peer", page="this computer")
             if not self._credentials.is_founder:
                 return Message("only the founder invites a replacement")
-            if peer in authors or (entry and read_chain(entry.chain).role != "member"):
+            if peer in leaders or (entry and read_chain(entry.chain).role != "member"):
                 return Message(
                     "it may invite others or has submitted a job",
                     Remedy(f"first: gossipctl revoke {peer}", page=f"{ASK_OPERATOR} to revoke it"),
@@ -289,13 +289,13 @@ class SiteTickets:
             return ""
         return self._free_first_site(issuer, self._catalogue.shown())
 
-    def _free_first_site(self, author: str, jobs: list[LocalJob]) -> str:
-        """Return the first site of the roster that `author` has submitted; '' if that site is
+    def _free_first_site(self, leader: str, jobs: list[LocalJob]) -> str:
+        """Return the first site of the roster that `leader` has submitted; '' if that site is
         taken, or another peer is invited for it.
         """
         sites = self._sites
         posted = filter(None, (job.posted for job in jobs))
-        studies = [offer.job.study for offer in posted if offer.brief()["author"] == author]
+        studies = [offer.job.study for offer in posted if offer.brief()["author"] == leader]
         site = next((study.sites[0] for study in studies if study.sites), "")
         is_taken = sites.members_of(site) or sites.is_excluded(site)
         return "" if is_taken or site in sites.invited or site in self._tickets else site

@@ -78,8 +78,8 @@ def examine_absent(node: Node) -> Iterator[Finding]:
         yield Finding("expired", "note", Message(text, return_remedy, revoke_remedy))
 
 
-def _names(records: Sequence[MemberEntry]) -> str:
+def _names(entries: Sequence[MemberEntry]) -> str:
     """List the names and ids of the last few members, and the number of the others."""
-    names = ", ".join(f"{r.name} ({short(r.peer_id)})".strip() for r in records[-MAX_NAMED:])
-    more = len(records) - MAX_NAMED
+    names = ", ".join(f"{e.name} ({short(e.peer_id)})".strip() for e in entries[-MAX_NAMED:])
+    more = len(entries) - MAX_NAMED
     return f"{names} and {more} more" if more > 0 else names

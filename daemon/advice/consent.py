@@ -201,7 +201,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
     page.
     """
     job = answer["job"]
-    author = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
+    leader = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
     has_no_model = _is_statistics_only(job)
     max_columns = sys.maxsize if on_page else MAX_COLUMNS
     numbered_totals = enumerate(answer.get("totals", ()))
@@ -209,7 +209,7 @@ def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[s
         "Who asks, and why": [
             ("job", job["name"]),
             *_study_lines(job.get("study")),
-            ("asks you", author if answer["author"] else None),
+            ("asks you", leader if answer["author"] else None),
             ("changed", _changes_since_approval(answer)),
         ],
         "What is done with your data": [

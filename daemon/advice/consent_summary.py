@@ -360,8 +360,8 @@ def _request(answer: ShownJob) -> str:
     job = answer["job"]
     study = job.get("study", {})
     text = f"“{study.get('title') or job['name']}”"
-    if author := answer.get("author_name"):
-        text += f" comes from {author}"
+    if leader := answer.get("author_name"):
+        text += f" comes from {leader}"
     else:
         text = f"Its title is {text}"
     if purpose := study.get("purpose", "").replace("\\n", " ").strip():

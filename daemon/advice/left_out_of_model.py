@@ -28,7 +28,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     if not provenance.model_sha256:
         return None
     opening = "Training is finished" if has_model else "The others have finished"
-    is_author = not progress.author
+    is_leader = not progress.author
     # A peer in the state OFF is not meant to train. `is_in_model` returns None if it cannot tell.
     if progress.state is not State.OFF and is_in_model(job, provenance) is False:
         who = progress.author or "You"
@@ -39,7 +39,7 @@ def left_out_of_model(job: LocalJob) -> Message | None:
                 page=f"{who} can repeat the study with all sites that are ready.",
             ),
         )
-    elif is_author and (names := _missed(job, provenance)):
+    elif is_leader and (names := _missed(job, provenance)):
         site_names = ", ".join(names[:NAMED])
         if len(names) > NAMED:
             site_names += f" and {len(names) - NAMED} more"

@@ -46,8 +46,8 @@ def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
 
 def _learners(node: Node, job: LocalJob) -> list[str]:
     """Return the live members that train this job, or train the first job and could join it."""
-    records = (*node.overlay.members.live(), *job.local.overlay.members.live())
-    return sorted({record.peer_id for record in records if record.learner})
+    entries = (*node.overlay.members.live(), *job.local.overlay.members.live())
+    return sorted({entry.peer_id for entry in entries if entry.learner})
 
 
 def _reason(job: LocalJob, protocol: int) -> str:

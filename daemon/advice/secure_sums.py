@@ -49,7 +49,7 @@ GRADIENTS = (
 )
 UNFILTERED = "No wrong model can be filtered out, and the slowest member sets the pace."
 FEW = "A sum of fewer than five members hides little."
-WEIGHTS = "A member with most of the records is hardly hidden."
+DOMINANT_MEMBER = "A member with most of the records is hardly hidden."
 FIRST_WEIGHTS = (
     "The run begins with one member's weights, which the others get unmasked: they must not have"
     " been trained on private records. gossipd cannot recognise trained weights from a file."
@@ -155,7 +155,7 @@ def _warn_of_large_weights(records: Mapping[str, int], me: str, smallest: int) -
     a sum. The worst case is a smallest group whose other members have the fewest records."""
     # Too few numbers of records are known for the calculation, so warn in general.
     if me not in records or len(records) < smallest:
-        yield WEIGHTS
+        yield DOMINANT_MEMBER
         return
     for name in dict.fromkeys((me, max(records, key=records.__getitem__))):
         others = sorted(count for other, count in records.items() if other != name)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
-from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
-from daemon.catalogue import Terms, has_revoked_author
+from daemon.api.job.posting import NO_ORDERS, check_enough_members, checked_job
+from daemon.catalogue import Terms, has_revoked_leader
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
@@ -42,7 +42,7 @@ async def add(
     """Put a job (as an object, or as TOML text) beside the others, and train it here."""
     parsed = await checked_job(node.config, job, toml)
     # Refuse a job with secure aggregation that has too few members.
-    check_company(node.catalogue.first, parsed)
+    check_enough_members(node.catalogue.first, parsed)
     terms = Terms(joined=True, data=data, script=script, priority=priority)
     try:
         added = await node.catalogue.add(parsed, terms)
@@ -117,7 +117,7 @@ def named(node: Node, name: str) -> LocalJob:
     """
     matches = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
     # If a new job has taken the name of a job whose leader was revoked, prefer the new job.
-    matches = [job for job in matches if not (job.id and has_revoked_author(job))] or matches
+    matches = [job for job in matches if not (job.id and has_revoked_leader(job))] or matches
     # An id also finds a removed job, because its models are still stored here.
     if not matches and len(name) >= SHORT:
         matches = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
@@ -144,7 +144,7 @@ def _list_entry(job: LocalJob) -> ListedJob:
     posted = job.posted
     assert posted is not None
     brief = posted.brief()
-    author = brief["author"]
+    leader = brief["author"]
     # The live members that train the job, except those whose owners have declined it or withdrawn.
     trainers = [
         entry.peer_id
@@ -162,8 +162,8 @@ def _list_entry(job: LocalJob) -> ListedJob:
         "joined": job.is_trained,
         "has_run_table": is_in_table(posted.job),
         "trainers": [local.name_of(peer) for peer in trainers],
-        "author_name": author and local.name_of(author),
-        "author_revoked": has_revoked_author(job),
+        "author_name": leader and local.name_of(leader),
+        "author_revoked": has_revoked_leader(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
         "state": local.progress.state,

@@ -258,11 +258,11 @@ def _others(node: Node) -> list[str]:
     its ticket to such a neighbour, which forwards the request to an issuer.
     """
     overlay = node.overlay
-    records = [overlay.members.get(peer) for peer in sorted(overlay.links)
+    entries = [overlay.members.get(peer) for peer in sorted(overlay.links)
                if overlay.version_of(peer) >= PASSES_ON_VERSION]  # fmt: skip
     # A neighbour that names `relays` can be reached only through them.
     best = [min(entry.own_addresses, key=_public_first)
-            for entry in records
+            for entry in entries
             if entry is not None and entry.own_addresses and not entry.relays]  # fmt: skip
     return sorted(best, key=_public_first)[:OTHERS]
 

@@ -200,20 +200,19 @@ class Call:
         self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
         """Return the parts of a group's mean, or None if the agreement has given up."""
-        # `runs` has the number of values of each dtype.
-        runs = self._layout.runs
+        dtype_counts = self._layout.dtype_counts
         is_masked = self.request.is_masked
         group = _terms(mask, is_masked=is_masked)
         own_index = list(mask.members).index(self._local.overlay.my_id)
         own_values: Buffer = self._values
         if is_masked:
             masking = means.MaskValues(
-                runs, group, secret.private_bytes_raw(), mask.sum_digest.encode()
+                dtype_counts, group, secret.private_bytes_raw(), mask.sum_digest.encode()
             )
             own_values = await self._compute(mask, masking, own_values)
 
         async def add(shares: list[Payload]) -> Buffer:
-            command = means.ReduceShares(runs, group, is_masked, own_index)
+            command = means.ReduceShares(dtype_counts, group, is_masked, own_index)
             return await self._compute(mask, command, own_values, *shares)
 
         # Exchange the shares, add them up to this peer's slice, and exchange the slices. `shares`
@@ -226,7 +225,7 @@ class Call:
         # Unmasked slices already hold the mean, so `OpenMean` only checks them.
         slices = incoming.take(SLICE)
         slices.insert(own_index, own_slice)
-        mean = await self._compute(mask, means.OpenMean(runs, group, is_masked), *slices)
+        mean = await self._compute(mask, means.OpenMean(dtype_counts, group, is_masked), *slices)
         if is_masked:
             return [mean]
         size = self._slice_bytes(len(group))
@@ -262,7 +261,7 @@ class Call:
             callers.handle(events.NotGiven(donors[0]))
             return
         checked, _ = await self._arithmetic.compute(
-            means.CheckValues(self._layout.runs, is_masked=False), mean
+            means.CheckValues(self._layout.dtype_counts, is_masked=False), mean
         )
         if checked.invalid is not None:
             raise self._bad_number_from(donors[0])
@@ -298,7 +297,9 @@ class Call:
         return data
 
     def _slice_bytes(self, members: int) -> int:
-        return means.slice_bytes(self._layout.runs, members, is_masked=self.request.is_masked)
+        return means.slice_bytes(
+            self._layout.dtype_counts, members, is_masked=self.request.is_masked
+        )
 
     # Errors.
 
@@ -370,7 +371,7 @@ async def check_values(
     Returns two exponents (f, i): all floats are below 2**f in magnitude, and all integers below
     2**i. A masked sum needs them to round the values to integers. Without masks, both are 0.
     """
-    checked, _ = await arithmetic.compute(means.CheckValues(layout.runs, is_masked), values)
+    checked, _ = await arithmetic.compute(means.CheckValues(layout.dtype_counts, is_masked), values)
     me = [local.overlay.my_id]
     if checked.invalid is not None:
         name = layout.name_at(checked.invalid)[:200]

@@ -222,7 +222,7 @@ class LastMean:
         if not all(map(is_id, weights)):
             raise malformed("its weights are not by members' ids")
         checked, _ = await self._arithmetic.compute(
-            CheckValues(layout.runs, is_masked=False), values
+            CheckValues(layout.dtype_counts, is_masked=False), values
         )
         if checked.invalid is not None:
             raise malformed("it has a number that cannot be averaged")

@@ -68,7 +68,7 @@ class Layout:
             counts[entry.dtype] += math.prod(entry.shape)
         if not self.size_bytes:
             raise AverageFailed("invalid", "the tensors are empty", "give at least one number")
-        self.runs: Runs = tuple(counts.items())  # for each dtype, in order, the number of values
+        self.dtype_counts: Runs = tuple(counts.items())  # the number of values, by dtype
         # Where each tensor of the caller's file goes in the buffer.
         self.places_in_file_order = [
             slice(*self.entries[name].data_offsets) for name in entries_in_file

@@ -195,13 +195,13 @@ def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
     return table
 
 
-def _merge(base: dict[str, Any], layer: Mapping[str, Any]) -> None:
-    """Write the values of `layer` into `base`. Tables are merged key by key, at any depth."""
+def _merge(merged: dict[str, Any], layer: Mapping[str, Any]) -> None:
+    """Write the values of `layer` into `merged`. Tables are merged key by key, at any depth."""
     for key, value in layer.items():
         if isinstance(value, dict):
-            _merge(base.setdefault(key, {}), value)
+            _merge(merged.setdefault(key, {}), value)
         else:
-            base[key] = value
+            merged[key] = value
 
 
 def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:

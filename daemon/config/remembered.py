@@ -145,7 +145,7 @@ def recall(
     if had_upload:
         _separate_upload_settings(remembered, config_file.table.get("data"), warnings)
     # Step 4: keep the file's relative paths of data valid in another working directory.
-    folder = _base_folder(file_settings, changed, last.folder if is_same_file else "")
+    folder = _anchor_folder(file_settings, changed, last.folder if is_same_file else "")
     _anchor_paths(config_file.table, file_settings, folder)
 
     # Step 5: build the configuration. Each layer has a name for error messages, and overrides the
@@ -391,7 +391,7 @@ def _working_directory() -> str:
         return os.sep
 
 
-def _base_folder(written: Settings, changed: set[str], last: str) -> str:
+def _anchor_folder(written: Settings, changed: set[str], last: str) -> str:
     """Return the folder to which the configuration file's paths are relative.
 
     That is the `last` start's folder, unless the file now names other data and these can be found

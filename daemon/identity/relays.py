@@ -34,8 +34,8 @@ def relay_addresses(table: Membership) -> list[str]:
     The first addresses of all relays come first, then their second addresses, and so on, because a
     ticket has room for only a few.
     """
-    records = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
-    addresses_by_rank = zip_longest(*(entry.own_addresses for entry in records if entry))
+    entries = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
+    addresses_by_rank = zip_longest(*(entry.own_addresses for entry in entries if entry))
     return [address for rank in addresses_by_rank for address in rank if address]
 
 

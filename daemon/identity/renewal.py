@@ -45,7 +45,7 @@ log = logging.getLogger("gossipd")
 
 # Check at least this often, because clocks are set, machines sleep, and issuers are revoked.
 LOOK_S = 60.0
-RETRY_SHARE = 1 / 50  # the pause between two tries, as a fraction of the certificate's lifetime
+RETRY_FRACTION = 1 / 50  # the pause between two tries, as a fraction of the certificate's lifetime
 MIN_RETRY_S = 1.0
 
 
@@ -112,7 +112,7 @@ async def keep_certificate(node: Renewing) -> None:
                 node.report("certificate.not_renewed", {"reason": reported})
         # Wait even after a successful renewal: if the clocks are far apart, the new certificate is
         # due at once.
-        await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _lifetime_s(certified) * RETRY_SHARE)))
+        await trio.sleep(max(MIN_RETRY_S, min(LOOK_S, _lifetime_s(certified) * RETRY_FRACTION)))
 
 
 async def renew(node: Renewing) -> None:

@@ -95,7 +95,7 @@ async def provenance_for_export(job: LocalJob, run: str) -> Provenance:
     return Provenance(run) if tally is None or tally.is_replaced else provenance
 
 
-def has_share(job: LocalJob, provenance: Provenance, peer: str) -> bool:
+def counts_in_run(job: LocalJob, provenance: Provenance, peer: str) -> bool:
     """Whether a member's data count as part of the current run. Until the run has ended, the data
     of all members do.
     """

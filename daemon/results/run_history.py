@@ -55,7 +55,7 @@ ENDS = ("train.finished", "train.finished_alone")
 DISTINGUISHING_KEYS = ("peer", "kind", "cause", "state", "order")
 
 
-class MarkedEvent(RecordedEvent, total=False):
+class StoredEvent(RecordedEvent, total=False):
     """An event as it is stored. Events that count as equal have the same stored key `mark`."""
 
     mark: list[object]
@@ -108,7 +108,7 @@ def read_history(store: JobStore, run: str) -> RunHistory:
     history = stored_history(store, run)
     if (outcome := outcome_of(store, run)) is not None:
         history["last"] = cast("ModelFigures", outcome.last) or None
-    for event in _marked_events(history):
+    for event in _stored_events(history):
         del event["mark"]
     return history
 
@@ -117,8 +117,8 @@ def _empty_history() -> RunHistory:
     return {"versions": [], "members": {}, "events": [], "sites": []}
 
 
-def _marked_events(history: RunHistory) -> list[MarkedEvent]:
-    return cast("list[MarkedEvent]", history["events"])
+def _stored_events(history: RunHistory) -> list[StoredEvent]:
+    return cast("list[StoredEvent]", history["events"])
 
 
 def _note_own_state(history: RunHistory, job: LocalJob) -> None:
@@ -182,7 +182,7 @@ def _note_event(history: RunHistory, event: Event, job: LocalJob) -> None:
     if peer := data.get("peer"):
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
     mark = [event.kind, *(data.get(key) for key in DISTINGUISHING_KEYS)]
-    events = _marked_events(history)
+    events = _stored_events(history)
     for known in events:
         if known["mark"] == mark:
             known |= {"data": data, "last_at": event.at, "count": known["count"] + 1}

@@ -357,8 +357,8 @@ def _first_table(job: LocalJob) -> dict[str, str]:
 
 def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | None:
     """Rebuild a run's outcome from its stored events and rounds; None if it has not ended."""
-    record = stored_history(store, run)
-    ends = [event for event in record["events"] if event["kind"] in ENDS]
+    history = stored_history(store, run)
+    ends = [event for event in history["events"] if event["kind"] in ENDS]
     if not ends:
         return None
     newest: dict[str, float] = {}
@@ -367,7 +367,7 @@ def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | No
         result = RoundResult.from_json(stored)
         newest |= newest_metrics(result)
         was_evaluated |= has_evaluation(result)
-    last = dict(record.get("last") or {})
+    last = dict(history.get("last") or {})
     return Outcome(
         at=ends[0]["at"],
         round=last_round,

@@ -123,7 +123,7 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
         tar.add(copy, DATABASE)
 
 
-class _Member(tarfile.TarInfo):
+class _LimitedTarInfo(tarfile.TarInfo):
     """A file in an archive, with a limit on its headers."""
 
     def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile's hook for this
@@ -131,8 +131,8 @@ class _Member(tarfile.TarInfo):
         if not self.isreg() and self.size > MAX_HEADER_BYTES:
             limit = amount(MAX_HEADER_BYTES)
             raise tarfile.TarError(f"a header has {amount(self.size)}, and the limit is {limit}")
-        member: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
-        return member
+        entry: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
+        return entry
 
 
 def restore(file: Path, data_dir: Path) -> Restored:
@@ -142,29 +142,29 @@ def restore(file: Path, data_dir: Path) -> Restored:
         raise BackupFailed(f"{data_dir} is not empty; name another directory with --data-dir")
     close_to_others(data_dir)
     try:
-        with tarfile.open(file, tarinfo=_Member) as tar:
+        with tarfile.open(file, tarinfo=_LimitedTarInfo) as tar:
             # Check all sizes and names before anything is unpacked.
             _check_sizes(tar, file, data_dir)
-            members = dict(_local_names(tar, file))
-            if DATABASE not in members:
+            entries = dict(_local_names(tar, file))
+            if DATABASE not in entries:
                 raise BackupFailed(f"{file} is no copy of a data directory")
             # Unpack the database first. An interrupted restore must not leave a private key without
             # the database that marks it as restored.
-            restored = _unpack_database(tar, members.pop(DATABASE), data_dir / DATABASE)
-            for name, member in members.items():
+            restored = _unpack_database(tar, entries.pop(DATABASE), data_dir / DATABASE)
+            for name, entry in entries.items():
                 # Earlier releases have put some of these files into their copies.
                 if not _matches(name, SECRET_FILES):
-                    _unpack(tar, member, names.inside(data_dir, name))
+                    _unpack(tar, entry, names.inside(data_dir, name))
     except (*DAMAGED, sqlite3.Error) as error:
         raise BackupFailed(f"{file} cannot be unpacked: {error}; take another copy") from None
     audit.note(data_dir, "restore", path=str(file.absolute()))
     return restored
 
 
-def _unpack_database(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> Restored:
+def _unpack_database(tar: tarfile.TarFile, entry: tarfile.TarInfo, path: Path) -> Restored:
     """Create the database, and drop from it whatever may have changed since the copy was made."""
     unfinished = path.with_name(f"{path.name}.part")
-    _unpack(tar, member, unfinished)
+    _unpack(tar, entry, unfinished)
     with contextlib.closing(sqlite3.connect(unfinished)) as db, db:
         distrusted = distrust(db, (*TABLES, FILES))
         # Only a relay stores its network's profile (the time constants of failure detection).
@@ -180,9 +180,9 @@ def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
     free = shutil.disk_usage(data_dir).free
     needed = 0  # the bytes that the files need on disk
     counted = 0  # the same, but with at least FILE_BYTES for each file
-    for member in tar:
-        needed += max(member.size, 0)
-        counted += max(member.size, FILE_BYTES)
+    for entry in tar:
+        needed += max(entry.size, 0)
+        counted += max(entry.size, FILE_BYTES)
         # Compare the unpacked size with the archive's size, to refuse a decompression bomb.
         if excess := beyond_expansion(max(counted, tar.offset), size):
             raise BackupFailed(f"{file} {excess}; if it is a copy, decompress it to a .tar file")
@@ -199,36 +199,36 @@ def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.Ta
     gossipd's own names are valid everywhere, but the owner may have added files. Raises
     BackupFailed, and TarError for what `back_up` never writes.
     """
-    members = []
-    for member in tar:
-        if member.isdir():
+    entries = []
+    for entry in tar:
+        if entry.isdir():
             continue
-        path = PurePosixPath(member.name)
+        path = PurePosixPath(entry.name)
         # Only regular files inside the directory are allowed. Test the path by the archive's rules
         # and by this system's, because Windows has other absolute paths.
-        is_absolute = path.is_absolute() or Path(member.name).is_absolute()
-        if not member.isreg() or is_absolute or ".." in path.parts:
-            raise tarfile.TarError(f"{member.name!r} is a link, a device or outside the directory")
+        is_absolute = path.is_absolute() or Path(entry.name).is_absolute()
+        if not entry.isreg() or is_absolute or ".." in path.parts:
+            raise tarfile.TarError(f"{entry.name!r} is a link, a device or outside the directory")
         name = "/".join(
             part if names.is_name(part) else names.portable(part) for part in path.parts
         )
         if name != str(path):
-            log.warning("%r is no file name on this system, and becomes %r", member.name, name)
-        members.append((name, member))
+            log.warning("%r is no file name on this system, and becomes %r", entry.name, name)
+        entries.append((name, entry))
     # Two names may be one file here, for example if they differ only in case.
-    if pair := names.collision(name for name, _ in members):
+    if pair := names.collision(name for name, _ in entries):
         raise BackupFailed(
             f"{file} has {pair[0]!r} and {pair[1]!r}, which this system takes for one file;"
             " rename one of them, and make the copy again"
         )
-    return members
+    return entries
 
 
-def _unpack(tar: tarfile.TarFile, member: tarfile.TarInfo, path: Path) -> None:
+def _unpack(tar: tarfile.TarFile, entry: tarfile.TarInfo, path: Path) -> None:
     """Create one file of a copy, which only its owner can read."""
-    source = tar.extractfile(member)
+    source = tar.extractfile(entry)
     assert source is not None  # it is a regular file
     make_private_folder(path.parent)
     with source, open(path, "xb", opener=open_private) as target:
         shutil.copyfileobj(source, target)
-    os.utime(path, (member.mtime, member.mtime))
+    os.utime(path, (entry.mtime, entry.mtime))

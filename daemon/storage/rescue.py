@@ -197,8 +197,8 @@ def _small_rows(db: sqlite3.Connection, name: str) -> Iterator[tuple[int, Sequen
     METRICS tables.
     """
     if name not in METRICS:
-        for number, *row in db.execute(f"SELECT rowid, * FROM {name}"):
-            yield number, row
+        for rowid, *row in db.execute(f"SELECT rowid, * FROM {name}"):
+            yield rowid, row
 
 
 def _is_sound(row: Sequence[Value]) -> bool:
@@ -215,7 +215,7 @@ def _copy_table(db: sqlite3.Connection, name: str) -> bool:
     except sqlite3.Error as error:
         # A missing table is no damage: an earlier release did not have it.
         return "no such table" in str(error) and _has_schema(db)
-    unsound = [(number,) for number, row in _small_rows(db, name) if not _is_sound(row)]
+    unsound = [(rowid,) for rowid, row in _small_rows(db, name) if not _is_sound(row)]
     db.executemany(f"DELETE FROM main.{name} WHERE rowid = ?", unsound)
     return not unsound
 
@@ -236,16 +236,14 @@ def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
     """
     column_types = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
     insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(column_types))})"
-    rows = (
-        (number, row) for number, row in _leaf_rows(path) if _is_row_of(name, column_types, row)
-    )
+    rows = ((rowid, row) for rowid, row in _leaf_rows(path) if _is_row_of(name, column_types, row))
     try:
         db.execute("BEGIN")
         # Insert in the order of the rowids, so that the highest wins. The METRICS tables may be
         # large, and are not sorted in memory.
-        for number, row in rows if name in METRICS else sorted(rows, key=_number):
+        for rowid, row in rows if name in METRICS else sorted(rows, key=_rowid):
             # SQLite stores an INTEGER PRIMARY KEY as NULL, because its value is the rowid.
-            db.execute(insert, [number if value is None else value for value in row])
+            db.execute(insert, [rowid if value is None else value for value in row])
         db.execute("COMMIT")
     except sqlite3.Error as error:
         # If the disk is full, go on without this table of metrics. Any other error is fatal.
@@ -255,7 +253,7 @@ def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
             db.execute("ROLLBACK")
 
 
-def _number(row: tuple[int, list[Value]]) -> int:
+def _rowid(row: tuple[int, list[Value]]) -> int:
     return row[0]
 
 
@@ -326,7 +324,7 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
     # A cell is: the row's size, the rowid, the row's first bytes, and for a long row the number of
     # its first overflow page, in 4 bytes.
     size, at = _varint(page, at)
-    number, at = _varint(page, at)
+    rowid, at = _varint(page, at)
     if size > MAX_ROW_BYTES:
         raise ValueError("damaged")
     # Compute how many bytes of a long row are in the leaf page itself, by the formula of SQLite's
@@ -347,7 +345,7 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
             raise ValueError("damaged")
         next_page = _integer(part, 0, 4)
         payload += part[4 : 4 + size - len(payload)]
-    return number, _record(bytes(payload))
+    return rowid, _record(bytes(payload))
 
 
 def _record(payload: bytes) -> list[Value]:

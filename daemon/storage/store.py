@@ -240,9 +240,9 @@ class Store:
         rows = self._db.read("SELECT record FROM members ORDER BY peer_id")
         return [json.loads(row[0]) for row in rows]
 
-    def put_members(self, records: Iterable[tuple[str, dict[str, Any]]], gone: list[str]) -> None:
+    def put_members(self, entries: Iterable[tuple[str, dict[str, Any]]], gone: list[str]) -> None:
         """Store changed member entries, and delete those of the peers in `gone`."""
-        rows = [(peer, json.dumps(record)) for peer, record in records]
+        rows = [(peer, json.dumps(entry)) for peer, entry in entries]
         self._db.write(
             ("INSERT OR REPLACE INTO members VALUES (?, ?)", rows),
             ("DELETE FROM members WHERE peer_id = ?", [(peer,) for peer in gone]),
@@ -254,10 +254,10 @@ class Store:
         return [json.loads(row[0]) for row in rows]
 
     def put_former_members(
-        self, records: Iterable[tuple[str, dict[str, Any]]], gone: Iterable[str]
+        self, entries: Iterable[tuple[str, dict[str, Any]]], gone: Iterable[str]
     ) -> None:
         """Store the entries of new former members, and delete those of the peers in `gone`."""
-        rows = [(_former_key(peer), json.dumps(record)) for peer, record in records]
+        rows = [(_former_key(peer), json.dumps(entry)) for peer, entry in entries]
         self._db.write(
             ("INSERT OR REPLACE INTO meta VALUES (?, ?)", rows),
             ("DELETE FROM meta WHERE key = ?", [(_former_key(peer),) for peer in gone]),
@@ -349,7 +349,7 @@ class Store:
         return True
 
     def rounds(
-        self, job: str, *, since: int, limit: int, before: int = sys.maxsize
+        self, run: str, *, since: int, limit: int, before: int = sys.maxsize
     ) -> list[dict[str, Any]]:
         """Return the metrics of a run's rounds with `since` <= number < `before`, the oldest first.
         Only the newest `limit` rounds are returned.
@@ -357,26 +357,26 @@ class Store:
         rows = self._db.read(
             "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
             " ORDER BY id DESC LIMIT ?",
-            (job, since, before, limit),
+            (run, since, before, limit),
         )
         return _rounds(rows[::-1])
 
-    def first_and_last_round(self, job: str) -> list[dict[str, Any]]:
+    def first_and_last_round(self, run: str) -> list[dict[str, Any]]:
         """Return the metrics of a run's oldest and newest stored round, without the merge."""
         query = (
             "SELECT at, round, data FROM rounds WHERE job = ?"
             " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
         )
         return _rounds(
-            row for end in ("ASC", "DESC") for row in self._db.read(query.format(end), (job,))
+            row for end in ("ASC", "DESC") for row in self._db.read(query.format(end), (run,))
         )
 
-    def overview(self, job: str, points: int) -> list[dict[str, Any]]:
+    def overview(self, run: str, points: int) -> list[dict[str, Any]]:
         """Return the metrics of about `points` rounds, evenly spread over all stored rounds, the
         oldest first. Rounds with an evaluation are preferred.
         """
         span = "SELECT min(round), max(round) FROM rounds WHERE job = ?"
-        first, last = self._db.read(span, (job,))[0]
+        first, last = self._db.read(span, (run,))[0]
         if first is None:
             return []
         width = max(1, math.ceil((last + 1 - first) / points))
@@ -389,7 +389,7 @@ class Store:
         metrics = []
         # From each span of `width` rounds, take the last round with such a key, or else the last.
         for start in range(first, last + 1, width):
-            bounds = (job, start, start + width)
+            bounds = (run, start, start + width)
             for query in (*queries, within):
                 if rows := _rounds(self._db.read(f"{query} ORDER BY round DESC LIMIT 1", bounds)):
                     metrics += rows

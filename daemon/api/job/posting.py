@@ -103,7 +103,7 @@ async def show(
         return {"version": 0, "job": None}
     # Collect what the owner reads before approving. `ShownJob` explains each key.
     study = job.extension.approval_details(node.store)
-    author = posted.brief()["author"]
+    leader = posted.brief()["author"]
     changes = board.changes
     default_choice = job.defaults.current()
     template = job.templates.current() if posted.job.trains_script else None
@@ -119,7 +119,7 @@ async def show(
         "outside": job.local.is_outside,
         "private_data": board.private_data(posted.job),
         "unmeasured": [*job.config.data.unmeasured],
-        "author_name": author and job.local.name_of(author),
+        "author_name": leader and job.local.name_of(leader),
         "changes": None if changes is None else list(changes.values()),
         "withdrawal": board.withdrawal,
         "changed_keys": list(changes or ()),
@@ -418,7 +418,7 @@ async def post(
     # secure sum.
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
-    check_company(job, settings)
+    check_enough_members(job, settings)
     # The format in which tensors are sent. It has a `reason` if gossipd has chosen it.
     wire = job.spreader.wire_for(settings)
     try:
@@ -474,7 +474,7 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
     return ASKS_OWNER.format(reason)
 
 
-def check_company(job: LocalJob, settings: Job) -> None:
+def check_enough_members(job: LocalJob, settings: Job) -> None:
     """Raise RpcError if a job with secure aggregation has too few members that can train it, and
     sets no `min_peers` to wait for more.
 

@@ -13,7 +13,7 @@ from daemon.job.training import preparation
 from daemon.job.training.data_part import untrained_parts
 from daemon.job_commands import text_with_job
 from daemon.node import Node
-from daemon.results.contributions import has_share
+from daemon.results.contributions import counts_in_run
 from daemon.results.script_runs import has_table, rounds_of
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.metrics import StoredRound
@@ -112,11 +112,11 @@ def _untrained_parts(job: LocalJob) -> list[list[int]]:
     table = local.overlay.members
     if local.progress.state in (State.FINISHED, State.FINISHED_ALONE):
         # The others may have left after their work.
-        records = [member.entry for member in table.members()]
+        entries = [member.entry for member in table.members()]
     else:
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
-        records = [provenance for provenance in table.live() if provenance.peer_id not in absent]
-    gaps = untrained_parts(job.posted.job.partition.parts, records)
+        entries = [entry for entry in table.live() if entry.peer_id not in absent]
+    gaps = untrained_parts(job.posted.job.partition.parts, entries)
     return [[gap.start + 1, gap.stop] for gap in gaps]
 
 
@@ -128,9 +128,9 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     """
     sizes = job.local.sizes
     posted = job.posted
-    # `has_share` uses the provenance to select the sites that are listed.
+    # `counts_in_run` uses the provenance to select the sites that are listed.
     provenance = job.provenance.current()
-    claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, provenance, peer)}
+    claims = {peer: n for peer, n in sizes.claims.items() if counts_in_run(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}
     return {

@@ -4,12 +4,12 @@ import pytest
 
 from daemon.advice.secure_sums import (
     BATCHES,
+    DOMINANT_MEMBER,
     FEW,
     FIRST_WEIGHTS,
     REPEATS,
     REVEALS,
     UNFILTERED,
-    WEIGHTS,
     promises,
 )
 from learner.job.reading import job_from_table
@@ -35,7 +35,7 @@ def test_every_job_says_how_many_must_collude_and_what_is_not_hidden():
 @pytest.mark.parametrize(
     ("records", "said"),
     [
-        ({}, [WEIGHTS]),
+        ({}, [DOMINANT_MEMBER]),
         ({"me": 100, "b": 100, "c": 100}, []),
         ({"me": 300, "b": 50, "c": 50, "d": 290}, ["You have up to 75 %"]),
         ({"me": 100, "b": 800, "c": 100}, ["b has up to 80 %"]),
