@@ -1,24 +1,22 @@
-"""Shows a training job to a peer that has been invited, before that peer joins the network. So its
-user can first check the local data against the job.
+"""Shows a job to the holder of a ticket, before that peer joins the network.
 
-The invited peer proves its invitation with a *ticket*. Each preview is entered into this peer's log
-of sent data. A job's *attachments* are its long column descriptions and its code, which are stored
-apart from the job. The *catalogue* holds all jobs: the network's *first* job, and jobs that were
-*added* later.
+So its owner can first check the local data against the job. Each preview is entered into this
+peer's log of sent data.
 """
 
 from __future__ import annotations
 
 import trio
 
-from daemon.catalogue import Catalogue, has_revoked_author
+from daemon.catalogue import Catalogue, has_revoked_leader
 from daemon.job.local_job import LocalJob
 from daemon.storage.sent import TICKET
 from learner.schema import SchemaError
 from overlay.enrolment.messages import MAX_PREVIEW_BYTES, Denied
 from overlay.enrolment.preview import Preview
 
-# The time limit for fetching a job's attachments, if this peer has never needed them.
+# The time limit for fetching a job's attachments (its long column descriptions and its code), if
+# this peer has never needed them.
 ATTACHMENTS_S = 20.0
 
 
@@ -49,7 +47,7 @@ def _offered(catalogue: Catalogue) -> list[LocalJob]:
     """List the jobs that a new member gets: all jobs except the added jobs whose leader was
     revoked.
     """
-    return [job for job in catalogue.shown() if not (job.id and has_revoked_author(job))]
+    return [job for job in catalogue.shown() if not (job.id and has_revoked_leader(job))]
 
 
 def _chosen(catalogue: Catalogue, name: str) -> LocalJob:

@@ -1,24 +1,10 @@
-"""The control API's methods for a network with several jobs: list, add, join, leave and remove.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *catalogue* holds all jobs that this peer knows;
-- to *join* a job means to train it at this peer, and `Terms` are the owner's choices for that;
-- `node` is the running daemon.
-
-A job's `id` is empty for the first job, and its `posted` is the submitted version. An *order* is a
-command to all peers, from a member that may submit jobs. `page=` gives a message's wording for the
-peer's web page.
-"""
+"""The control API's methods for a network with several jobs: list, add, join, leave and remove."""
 
 from __future__ import annotations
 
 from daemon.advice.secure_sums import LEAVING
-from daemon.api.job.posting import NO_ORDERS, check_company, checked_job
-from daemon.catalogue import Terms, has_revoked_author
+from daemon.api.job.posting import NO_ORDERS, check_enough_members, checked_job
+from daemon.catalogue import Terms, has_revoked_leader
 from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
@@ -56,13 +42,12 @@ async def add(
     """Put a job (as an object, or as TOML text) beside the others, and train it here."""
     parsed = await checked_job(node.config, job, toml)
     # Refuse a job with secure aggregation that has too few members.
-    check_company(node.catalogue.first, parsed)
+    check_enough_members(node.catalogue.first, parsed)
     terms = Terms(joined=True, data=data, script=script, priority=priority)
     try:
         added = await node.catalogue.add(parsed, terms)
     except (NotAnAuthor, JobRejected) as error:
         raise refused(Message.of(error)) from None
-    # Record the new run in the audit log.
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
     # Warn of settings that are allowed, but work badly.
@@ -131,8 +116,8 @@ def named(node: Node, name: str) -> LocalJob:
     (job_invalid).
     """
     matches = [job for job in node.catalogue.shown() if name in (job.name, job.run)]
-    # If a new job has taken the name of a job whose author was revoked, prefer the new job.
-    matches = [job for job in matches if not (job.id and has_revoked_author(job))] or matches
+    # If a new job has taken the name of a job whose leader was revoked, prefer the new job.
+    matches = [job for job in matches if not (job.id and has_revoked_leader(job))] or matches
     # An id also finds a removed job, because its models are still stored here.
     if not matches and len(name) >= SHORT:
         matches = [job for job in node.catalogue.jobs() if job.id.startswith(name)]
@@ -159,14 +144,14 @@ def _list_entry(job: LocalJob) -> ListedJob:
     posted = job.posted
     assert posted is not None
     brief = posted.brief()
-    author = brief["author"]
+    leader = brief["author"]
     # The live members that train the job, except those whose owners have declined it or withdrawn.
     trainers = [
         entry.peer_id
         for entry in local.overlay.members.live()
         if entry.learner and entry.peer_id not in local.progress.withdrawals
     ]
-    # In a closed study, only the members of its listed institutions (sites) train.
+    # In a closed study, only the members of its sites train.
     if posted.job.study.closed:
         site_members = local.sites.members_of_all(posted.job.study.sites)
         trainers = [peer for peer in trainers if peer in site_members]
@@ -177,8 +162,8 @@ def _list_entry(job: LocalJob) -> ListedJob:
         "joined": job.is_trained,
         "has_run_table": is_in_table(posted.job),
         "trainers": [local.name_of(peer) for peer in trainers],
-        "author_name": author and local.name_of(author),
-        "author_revoked": has_revoked_author(job),
+        "author_name": leader and local.name_of(leader),
+        "author_revoked": has_revoked_leader(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
         "state": local.progress.state,

@@ -1,9 +1,8 @@
-"""Reads a peer's configuration from its three *sources* (the file, the environment and the command
-line's flags) into one checked `Config`.
+"""Reads a peer's configuration from its three sources into one checked `Config`.
 
 The precedence is: flag > GOSSIPD_* variable > file > default. All mistakes in all sources are
-reported at once, each with its source. A *table* is a nested dictionary as in TOML: section, then
-key. The module `remembered` adds the settings that a daemon has stored at its last start.
+reported at once, each with its source. The module `remembered` adds the settings that a daemon has
+stored at its last start.
 """
 
 from __future__ import annotations
@@ -196,13 +195,13 @@ def nested(flags: Mapping[str, Any]) -> dict[str, Any]:
     return table
 
 
-def _merge(base: dict[str, Any], layer: Mapping[str, Any]) -> None:
-    """Write the values of `layer` into `base`. Tables are merged key by key, at any depth."""
+def _merge(merged: dict[str, Any], layer: Mapping[str, Any]) -> None:
+    """Write the values of `layer` into `merged`. Tables are merged key by key, at any depth."""
     for key, value in layer.items():
         if isinstance(value, dict):
-            _merge(base.setdefault(key, {}), value)
+            _merge(merged.setdefault(key, {}), value)
         else:
-            base[key] = value
+            merged[key] = value
 
 
 def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:

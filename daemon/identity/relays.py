@@ -1,9 +1,7 @@
 """Adds a relay to this peer's network, and lists the relays' addresses for tickets.
 
-A *relay* is a member that only joins the connections of members that cannot reach each other. A new
-relay prints a one-time *code* with its address and a secret. With that code, an *issuer* (a member
-that may certify others) *adopts* the relay: it gives the relay a certificate. A *ticket* is the
-invitation with which a new peer joins. `page=` gives a message's wording for the peer's web page.
+A new relay prints a one-time code with its address and a secret. With that code, an issuer *adopts*
+the relay: it gives the relay a certificate.
 """
 
 from __future__ import annotations
@@ -36,8 +34,8 @@ def relay_addresses(table: Membership) -> list[str]:
     The first addresses of all relays come first, then their second addresses, and so on, because a
     ticket has room for only a few.
     """
-    records = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
-    addresses_by_rank = zip_longest(*(entry.own_addresses for entry in records if entry))
+    entries = [table.get(peer) for peer in sorted(table.relays) if peer not in table.revocations]
+    addresses_by_rank = zip_longest(*(entry.own_addresses for entry in entries if entry))
     return [address for rank in addresses_by_rank for address in rank if address]
 
 

@@ -1,20 +1,4 @@
-"""The control API's methods that show, start, stop and pause the training of a job at this peer,
-and return its metrics.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer;
-- a *record* is one example in the data, such as a table's row;
-- a *site* is an institution that takes part with its peer;
-- the *preparation* is how raw data are turned into the model's inputs. It has versions, because
-  releases differ in it;
-- `job` (`LocalJob`) runs one job at this peer. `job.posted` is the submitted job with its run's
-  name, or None.
-"""
+"""The control API's methods that show, start, stop and pause training here, and get its metrics."""
 
 from __future__ import annotations
 
@@ -29,7 +13,7 @@ from daemon.job.training import preparation
 from daemon.job.training.data_part import untrained_parts
 from daemon.job_commands import text_with_job
 from daemon.node import Node
-from daemon.results.contributions import has_share
+from daemon.results.contributions import counts_in_run
 from daemon.results.script_runs import has_table, rounds_of
 from daemon.results.stored_runs import StoredRuns
 from gossipd.api.metrics import StoredRound
@@ -113,7 +97,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
             "away": sorted(map(local.name_of, comparison.away)),
             "text": str(job.final_models.verdict(job.posted.job)),
         }
-    # The run has had its *merge*, the last averaging. Add whether it gave all the same model.
+    # The run has had its merge. Add whether that gave all peers the same model.
     if answer["merged"] is not None:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
@@ -128,11 +112,11 @@ def _untrained_parts(job: LocalJob) -> list[list[int]]:
     table = local.overlay.members
     if local.progress.state in (State.FINISHED, State.FINISHED_ALONE):
         # The others may have left after their work.
-        records = [member.entry for member in table.members()]
+        entries = [member.entry for member in table.members()]
     else:
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
-        records = [provenance for provenance in table.live() if provenance.peer_id not in absent]
-    gaps = untrained_parts(job.posted.job.partition.parts, records)
+        entries = [entry for entry in table.live() if entry.peer_id not in absent]
+    gaps = untrained_parts(job.posted.job.partition.parts, entries)
     return [[gap.start + 1, gap.stop] for gap in gaps]
 
 
@@ -144,10 +128,9 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     """
     sizes = job.local.sizes
     posted = job.posted
-    # The members' signed statements about who has made the model. `has_share` uses them to select
-    # the sites that are listed.
+    # `counts_in_run` uses the provenance to select the sites that are listed.
     provenance = job.provenance.current()
-    claims = {peer: n for peer, n in sizes.claims.items() if has_share(job, provenance, peer)}
+    claims = {peer: n for peer, n in sizes.claims.items() if counts_in_run(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
     counts = counted(posted.job, claims) if posted is not None else {}
     return {
@@ -162,7 +145,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
 
 
 def influence(judged: Judged | None) -> Influence | None:
-    """Describe how a neighbour's model changes this peer's loss on its own held-out samples; None
+    """Describe how a neighbour's model changes this peer's loss on its own held-out records; None
     if that is not known.
     """
     if judged is None:
