@@ -1,7 +1,6 @@
 """The daemon: a peer's configuration, control API, database and jobs.
 
-Start reading at `main`, which creates all parts. The *node* (`Node`) holds those that depend on the
-peer's key and network, and the *catalogue* holds its jobs. The first job's id is ''.
+Start reading at `main`, which creates all parts. The first job's id is ''.
 
 The daemon does not import torch. From the package `learner`, it uses only the modules that are
 listed there as free of torch.

@@ -4,7 +4,7 @@ Start reading at `doctor`, which runs all checks, and at `headline`, which choos
 the sentence with which a job's status begins. `consent_summary` and `consent` have what an owner
 reads before an approval.
 
-`node` is the whole running daemon. `job.local.progress` has the state of a job's training, and
+`job.local.progress` has the state of a job's training, and
 `progress.author` is the leader's name, or '' if this peer is the leader. A member entry has
 `learner` set if that member trains. A *collapse* is a sudden, large drop of the model's metrics.
 """

@@ -1,8 +1,4 @@
-"""The doctor's findings on members that are away or have expired certificates.
-
-A *former* member has been away for so long that the member table no longer lists it, but still
-remembers it.
-"""
+"""The doctor's findings on members that are away or have expired certificates."""
 
 from __future__ import annotations
 

@@ -3,6 +3,6 @@
 Each module has the methods for one subject. `methods` collects them all, and `service` serves them.
 A method's docstring is its entry in the API's reference.
 
-`node` is the whole running daemon, and `node.catalogue` holds its jobs. The first job's `id` is ''.
+The first job's `id` is ''.
 `node.signer` is None in a network without certificates.
 """

@@ -3,6 +3,6 @@
 That is the job that the client names, or else the default job (`Catalogue.usual`). Start reading at
 `posting` and `training`. A method's docstring is its entry in the API's reference.
 
-`node` is the whole running daemon. `job` is usually the `LocalJob` that runs a job at this peer,
+`job` is usually the `LocalJob` that runs a job at this peer,
 and `settings` is its `Job`. A *saved* run has a checkpoint on disk.
 """
