@@ -1,16 +1,8 @@
-"""Gives an added job its own view of the network, the store and the events.
+"""Gives an added job its own view of the overlay, the store and the events.
 
-A network has a *first* job, which uses the overlay directly. Further jobs are *added*, and each
-owner chooses whether to join them (`posting.participation`). The classes here hide the other jobs,
-so that all code in `daemon.job` works for both kinds.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *note* is a small message to one neighbour;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *store* is the daemon's database on disk;
-- the *mixing graph* says who averages models with whom;
-- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer.
+The network's first job uses these directly. The classes here hide the other jobs from an added one,
+so that all code in `daemon.job` works for both kinds. `posting.participation` knows which members
+have joined an added job.
 """
 
 from __future__ import annotations
@@ -46,8 +38,7 @@ from overlay.topology.mixing_graph import Choice
 
 # The messages that every member passes on, so that all members know all jobs.
 FOR_ALL = (JobState, JobRequest, JobOffer, Notice, NoticeOffer, NoticeRequest, NoticePage)
-# The store's keys that all jobs share, because they belong to the person who runs this peer, and
-# not to one job.
+# The store's keys that all jobs share, because they belong to the owner, and not to one job.
 COMMON = (
     PERMITTED,
     BLOCKED,
@@ -85,8 +76,8 @@ class AddedPeer(LocalPeer):
 
 
 class AddedGroup:
-    """Stands in for the overlay (the network's members and links) in an added job. It has the same
-    interface (`Group`), but that job's mixing graph and training members.
+    """Stands in for the overlay in an added job. It has the same interface (`Group`), but that
+    job's mixing graph and training members.
     """
 
     def __init__(self, overlay: Overlay, job: str, participation: Participation) -> None:
@@ -145,14 +136,14 @@ class AddedGroup:
         self._overlay.limit_job(members, self.job)
 
     def average_exactly(self, but: frozenset[str] | None) -> None:
-        """Keep the links of a second graph, which computes the exact average of this job's models
-        after the last round. `but` has the members to leave out; None removes that graph.
+        """Keep the links of a second graph, on which the merge computes the exact average. `but`
+        has the members to leave out; None removes that graph.
         """
         self._overlay.average_exactly(but, self.job)
 
     def describe_me(self, *, part: int | None = None) -> None:
         """Tell all members that this peer has restarted in this job. If `part` is given, also tell
-        them that this is its shard of the data.
+        them that this is its part of the data.
         """
         own_part = self._parts().get(self._overlay.my_id)
         if own_part is not None:

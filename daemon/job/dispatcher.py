@@ -1,22 +1,4 @@
-"""Routes the overlay's events and the neighbours' messages to the parts of one job.
-
-A *note* is a small message between neighbours (`state.messages`). A *notice* is a signed note that
-reaches all members (`posting.notices`).
-
-The parts are:
-- the *spreader*, which receives and forwards the job itself;
-- `Notices`, which stores and forwards notices;
-- `Orders`, which follows the commands to pause or stop the job at all peers;
-- the *view* (`local.view`), which has what the neighbours have reported about their training;
-- the *exchanges* of the current run (one training of the job), which send and receive models.
-
-A neighbour *greets* with its first `TrainState` on a link; `local.greeted_by` has those that did.
-`local.touch()` wakes all tasks of the job that wait for a change, and `local.touch_round()` only
-those that follow a round.
-
-A *closed study* is a job in which only the listed institutions (its *sites*) may take part.
-`local.is_outside` is true if this peer is none of them.
-"""
+"""Routes the overlay's events and the neighbours' notes to the components of one job."""
 
 from __future__ import annotations
 
@@ -61,7 +43,7 @@ POLL_S = 1.0
 
 
 class Dispatcher:
-    """Knows which part of a job needs which event or message."""
+    """Knows which component of a job needs which event or note."""
 
     def __init__(
         self,
@@ -145,7 +127,7 @@ class Dispatcher:
                 # `daemon.catalogue` has already opened the outer envelope. A nested envelope is
                 # ignored.
                 pass
-            case _:  # all other messages are for the exchange
+            case _:  # all other notes are for the exchange
                 is_relevant = self._update_view(peer, note, now)
                 if is_relevant and is_partner and run is not None and note.run == run.run:
                     run.exchange.on_note(peer, note)
@@ -160,7 +142,7 @@ class Dispatcher:
         return () if run is None else run.exchanges
 
     def _update_view(self, peer: str, note: Note, now: float) -> bool:
-        """Record a neighbour's message about a round. Returns whether the run may need it."""
+        """Record a neighbour's note about a round. Returns whether the run may need it."""
         view = self._local.view
         if isinstance(note, Passed):
             view.on_passed(peer, note)
@@ -197,7 +179,7 @@ class Dispatcher:
         got no earlier messages about the run, so it is greeted like a new neighbour.
         """
         local = self._local
-        was_outside = local.is_outside
+        was_outside = local.is_outside  # whether this peer is none of the sites
         while True:
             local.closed_group.limit_graph()
             admitted = local.gate.newly_admitted()

@@ -1,5 +1,4 @@
-"""Defines the states of a job at one peer (`State`), and `status_of`, which decides the current
-state.
+"""Defines the states of a job at one peer, and computes the current one.
 
 No code sets the state. `status_of` computes it from four inputs, and the first that applies wins:
 
@@ -12,12 +11,6 @@ No code sets the state. `status_of` computes it from four inputs, and the first 
                                 finished alone; failed (until the owner has mended the cause)
 
 Without I/O. `daemon.job.state.status_keeper` holds the inputs, and publishes the result.
-
-Terms:
-- the *learner* is the child process that trains, and the *supervisor* starts and restarts it;
-- a *script* is a user's own training program, and a *base* is a pretrained model;
-- a *run* is one training of a job, and the *owner* is the person who runs this peer;
-- to *mix* is to average models with other peers.
 """
 
 from __future__ import annotations
@@ -30,8 +23,7 @@ from gossipd.messages import NO_MESSAGE, Message
 
 
 class State(enum.StrEnum):
-    """The state of a job at one peer. The control API and the messages to neighbours use these
-    words.
+    """The state of a job at one peer. The control API and the notes use these words.
 
     The properties are cached, because each round reads them often.
     """

@@ -1,34 +1,9 @@
-"""Defines `LocalJob`, the object that holds everything about one job at this peer. A *job* is the
-settings with which all peers train.
+"""Builds a job's components, executes the owner's commands, and serves blobs to neighbours.
 
-A job is *posted* when it has been submitted, signed and made the current one
-(`posting.posted_job`). Each submission starts a new *run*. A *blob* is a large payload, such as a
-model, that a neighbour fetches from a named *stream*.
+Every job of the network is a `LocalJob`, the first one too.
 
-Every job of the network is a `LocalJob`, the first one too. It builds the job's parts, executes
-the owner's commands, and serves the blobs that neighbours request.
-
-The parts share their state in `local` (a `LocalPeer`): this peer's progress, what the neighbours
-have reported, and the owner's decisions. After a change, `local.touch()` wakes the tasks that wait
-for one. The *owner* is the person or organization that runs this peer.
-
-Terms:
-- a *snapshot* is an older state of this peer's disk, to which it may be restored. After a change
-  that a restore would undo, `local.timeline.mark()` sends a *mark* to the other members. They
-  return it on each new link, and an unknown mark reveals the restore (`daemon.snapshots`);
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- an *order* is a command to all peers, such as pause, from a member that may submit jobs;
-- an *exchange* is the part of a round that sends and receives models;
-- the *extension* is the study package's part of a job, which computes statistics;
-- the *template* is the job as its owner wrote it, before a script filled in its length (its
-  *plan*).
+A data directory may be restored from an older snapshot. So each change that a restore would undo is
+followed by `local.timeline.mark()`, which lets this peer notice the restore (`daemon.snapshots`).
 """
 
 from __future__ import annotations
@@ -94,8 +69,8 @@ from overlay.wire.messages import Want
 if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
-# How long a request for a blob waits for the neighbour's *greeting*, its first state message. A
-# neighbour greets before it asks for a blob, but over another connection, which may be slower.
+# How long a request for a blob waits for the neighbour's greeting. A neighbour greets before it
+# asks for a blob, but over another connection, which may be slower.
 GREETING_S = 10.0
 
 MakeExtension = Callable[[LocalPeer, Notices, JobBoard, Config], Extension]
@@ -120,7 +95,7 @@ class LocalJob:
         older: Callable[[], frozenset[str]],
         first: LocalPeer | None = None,
     ) -> None:
-        """Build the parts of the job.
+        """Build the components of the job.
 
         - `config`: this job's settings and its id.
         - `start_learner`: opens a learner process.
@@ -137,8 +112,7 @@ class LocalJob:
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         # Keeps a resubmitted copy of the job from overtaking a newer job.
         self._submitting = trio.Lock()
-        # How the job gets here: its attached column descriptions, the members' notices, who may
-        # submit jobs, their orders (such as pause and stop), and the gossip that spreads the job.
+        # How the job, its column descriptions and the orders get here.
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local, self.id)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
@@ -167,8 +141,9 @@ class LocalJob:
         self.board = self.spreader.board
         # Decides which members are approved as partners in secure sums.
         self.approval_keeper = self.spreader.approval_keeper
-        # Chooses the settings that the job's author has left to gossipd.
+        # Chooses the settings that the leader has left to gossipd.
         self.defaults = Defaults(local, self.notices, self.board, protocols)
+        # What the study package adds to the job, such as its totals.
         self.extension: Extension = make_extension(local, self.notices, self.board, config)
         # What the members tell each other about a run: who has withdrawn, who does not train, who
         # has contributed, which final model each has, who is ready, and whether to end early.
@@ -183,7 +158,7 @@ class LocalJob:
         )
         self._readiness = Readiness(local, self.notices, self.board, first or local)
         self._early_end = EarlyEnd(local, self.notices)
-        # What a learner needs, and the `Supervisor`, which starts and restarts the learner.
+        # The supervisor, and what its learner needs.
         self.base = JobBase(local, self.board, config, bases)
         self.experiments = Experiments(local)
         self.templates = Templates(local, self.board, self.defaults, self.experiments)
@@ -226,7 +201,6 @@ class LocalJob:
         self.missed_runs = MissedRuns(
             local, self.board, self.experiments, partial(checkpoint_dir, config.data_dir)
         )
-        # Passes the neighbours' messages to the parts above.
         self.dispatcher = Dispatcher(
             local, self.spreader, self.notices, self.orders, self._supervisor
         )
@@ -240,7 +214,7 @@ class LocalJob:
 
     @property
     def posted(self) -> PostedJob | None:
-        """The current job as it was submitted and signed; None while there is no job."""
+        """The current job; None while there is no job."""
         return self.board.posted
 
     @property
@@ -250,7 +224,7 @@ class LocalJob:
 
     @property
     def run(self) -> str:
-        """The name of the job's current run; '' while there is no job."""
+        """The id of the job's current version; '' while there is no job."""
         return self.posted.run if self.posted is not None else ""
 
     @property
@@ -329,12 +303,12 @@ class LocalJob:
     ) -> PostedJob:
         """Make `job` the network's job. Raises the same errors as `JobSpreader.submit`.
 
-        If the job leaves its wire format (the encoding of the models that are sent) or its
-        algorithm to gossipd, they are chosen here. A posted job does not show which settings were
-        left open, so `defaults.announce` tells the members that separately, as a `Choice`.
+        If the job leaves its wire format or its algorithm to gossipd, they are chosen here. A
+        posted job does not show which settings were left open, so `defaults.announce` tells the
+        members that separately, as a `Choice`.
 
         - `is_repeat`: the owner repeats the job on purpose.
-        - `script`: given if this peer's training script submits its plan. If the plan changes
+        - `script`: given if this peer's script submits its fit of the template. If the fit changes
           nothing in the current run, or comes too late, the current run stays.
         - `copy_of`: the run of which `job` is a copy. The copy is rejected if another run has
           replaced that run.
@@ -347,7 +321,7 @@ class LocalJob:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
             # Step 2: note the template for later runs. Then complete the job with its wire format
             # and its algorithm. An owner's job that continues the current run also gets that run's
-            # plan, because the peers would otherwise train to the default length.
+            # fit, because the peers would otherwise train to the default length.
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
@@ -355,7 +329,7 @@ class LocalJob:
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
-            # Step 3: a script's plan starts no new run if the current run has the same settings, or
+            # Step 3: a script's fit starts no new run if the current run has the same settings, or
             # if that run has trained a round already. The exception is `replaced_run`, which the
             # script was told to replace even by an equal job.
             if script is not None and current and current.run != self.run_finder.replaced_run:
@@ -375,7 +349,7 @@ class LocalJob:
             return posted
 
     async def submit_again(self, posted: PostedJob) -> PostedJob:
-        """Submit another member's job again as this peer's own job. The settings that its author
+        """Submit another member's job again as this peer's own job. The settings that the leader
         left to gossipd or to a script stay open. Raises the same errors as `JobSpreader.submit`.
         """
         template = self.templates.current()
@@ -393,7 +367,7 @@ class LocalJob:
         """
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
-        # With a joint exchange, as in secure aggregation, all peers have the same model anyway.
+        # If the exchange is all or nothing, all peers have the same model anyway.
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_all_or_nothing
         # A sync job that sets `training.merge` needs no order, because that setting decides. An
         # async job always needs the order (`LocalPeer.ends_with_merge`).
@@ -434,15 +408,13 @@ class LocalJob:
         finally:
             self.spreader.end_approval()
             # A restore from a snapshot must not undo the withdrawal unnoticed. Neighbours return
-            # this mark before the notices of any added job, so it reveals the restore first.
+            # this notice before those of any added job, so it reveals the restore first.
             self.local.timeline.mark()
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
 
     def on_set_back(self) -> None:
-        """Stop at once and ask the owner again, because this peer was restored from a snapshot
-        (`daemon.snapshots`).
-        """
+        """Stop at once and ask the owner again, because this peer was restored from a snapshot."""
         is_first_job = not self.id
         self.spreader.forget_decisions(waits=is_first_job or self._has_learner)
         self.withdrawals.cancel_requests()
@@ -472,9 +444,7 @@ class LocalJob:
         return run is not None and run.ledger.is_declared
 
     def reschedule(self) -> None:
-        """Plan the remaining private steps again, because the owner has changed the
-        privacy ledger.
-        """
+        """Make a new noise schedule, because the owner has changed the privacy ledger."""
         if (run := self._supervisor.current) is not None:
             run.ledger.reschedule()
 
@@ -530,9 +500,9 @@ class LocalJob:
         self.local.greeted_by.add(peer)
 
     async def _provide(self, peer: str, want: Want) -> Blob:
-        """Check that the neighbour may have the blob, get it from the part that has it, and record
-        that it was sent."""
-        # First the checks. The *gate* knows which streams this run has, and who may fetch them.
+        """Check that the neighbour may have the blob, get it, and record it for the owner, who can
+        see what was sent to whom."""
+        # First the checks. The gate knows which streams this run has, and who may fetch them.
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
@@ -543,7 +513,7 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
-        # Then find the part that has the blob. The first three need no learner: the study's
+        # Then find the component that has the blob. The first three need no learner: the study's
         # statistics, the model of an earlier run of a script, and the columns' description.
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
@@ -557,8 +527,7 @@ class LocalJob:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
             return blob
-        # Everything else comes from the running training. Record what leaves this peer, so that the
-        # owner can see what was sent to whom.
+        # Everything else comes from the running training.
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
@@ -573,7 +542,7 @@ class LocalJob:
         return blob
 
     def _on_posted(self) -> None:
-        """Switch all parts to the new current job, and restart the learner."""
+        """Switch all components to the new current job, and restart the learner."""
         self.base.on_posted()
         self.provenance.on_posted()
         if (posted := self.board.posted) is not None:
@@ -582,7 +551,7 @@ class LocalJob:
         self._supervisor.restart()
 
     def _begin_run(self, posted: PostedJob) -> None:
-        """Set the parts up for the run of a newly posted job."""
+        """Set the components up for the run of a newly posted job."""
         local = self.local
         local.added_name = posted.job.name if self.id else ""
         local.closed_group.begin_run(posted.job.study)
@@ -593,7 +562,7 @@ class LocalJob:
         )
         if posted.job.trains and may_have_plan(posted.job):
             allowed_messages += PLANNING
-        # In an experiment (a script's series of runs), neighbours may fetch earlier models.
+        # In an experiment, neighbours may fetch the models of earlier runs.
         if posted.job.experiment.number:
             allowed_messages += AllowedMessages(streams=(EARLIER,))
         self.templates.on_posted(leads=self.run_finder.leads(is_founder=False))
@@ -603,7 +572,7 @@ class LocalJob:
         # A topology may be the user's own code, which must not be called for a refused job.
         choice = topology_of(posted.job.gossip, may_call=not posted.refused)
         local.overlay.set_topology(choice)
-        # Reset the progress and the status. The author's name is '' if this peer is the author.
+        # Reset the progress and the status. The leader's name is '' if this peer is the leader.
         author = posted.brief()["author"]
         name = local.name_of(author) if author and author != local.overlay.my_id else ""
         local.progress.begin_run(posted.run, name)

@@ -1,12 +1,9 @@
-"""Computes `Members`: what each member does in the current run (one training of a job). It may be
-ready, have ended, or not train for some reason.
-
-A *notice* is a signed message of one member to all others (`posting.notices`).
+"""Computes from the members' notices what each of them does in the current run.
 
 Without I/O; the time is an argument. `daemon.job.posting.member_watch` collects the inputs, and
 keeps the result in `LocalPeer.members`. The work is linear in the number of members.
 
-A member that does not train says why by a *reason code* (`learner.job.reasons`). The table shows in
+A member that does not train says why by a reason code (`learner.job.reasons`). The table shows in
 which fields of `Members` a member with each code appears:
 
     code                          left_out   ended   stalled   interrupted   preparing
@@ -17,14 +14,8 @@ which fields of `Members` a member with each code appears:
     PREPARING                     x                                          x
     any other, or a withdrawal    x
 
-The last three columns have only other live learners. A member that has trained and is away now is
-interrupted too.
-
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on;
-- a *learner* is a member that trains the job;
-- a *withdrawal* is an owner's decision to take no part in the job.
+The last three columns have only `Network.other_learners`. A member that has trained and is away now
+is interrupted too.
 """
 
 from __future__ import annotations
@@ -51,15 +42,15 @@ class Members:
     left_out: frozenset[str] = frozenset()
     ended: frozenset[str] = frozenset()  # members whose training scripts have ended
     stalled: frozenset[str] = frozenset()  # members that make no progress
-    # Members that still compute features with a pretrained base, and join afterwards.
+    # Members that still compute features with the base, and join afterwards.
     preparing: frozenset[str] = frozenset()
-    expected: frozenset[str] = frozenset()  # other learners whose scripts will probably come
+    expected: frozenset[str] = frozenset()  # other members whose scripts will probably come
     # Members whose releases are too old to say whether they are ready.
     older: frozenset[str] = frozenset()
     # Members that may soon train again, each with the Trio time at which this peer noticed the
     # interruption.
     interrupted: Mapping[str, float] = field(default_factory=dict)
-    others_ended: bool = False  # whether all other live learners are `ended` or `left_out`
+    others_ended: bool = False  # whether all of `Network.other_learners` are `ended` or `left_out`
     ended_and_left: int = 0  # how many of `ended` are not live
 
 
@@ -84,7 +75,8 @@ class Network:
     """What the member table says about the members."""
 
     is_live: Callable[[str], bool]
-    other_learners: Set[str] = frozenset()  # the other live learners that are not blocked
+    # The other live members that have a learner for this job, and are not blocked.
+    other_learners: Set[str] = frozenset()
     older: frozenset[str] = frozenset()
     # The members from which no notice of readiness can be expected.
     silent: Set[str] = frozenset()
