@@ -1,26 +1,17 @@
-"""Implements `AsyncExchange`: how peers average their models in an *async* job, in which no peer
-waits for another peer. A round calls `before_training`, trains, and calls `average` (`interface`).
+"""Exchanges models in an async job, in which no peer waits for another.
 
-Theory of operation. Two neighbours swap their current models (their *messages*) in the background,
-while both go on training. Such a swap is an *exchange* over an *edge* (`edges`). After each round
-of local training, a peer applies its completed exchanges. For each, it adds a *step*: weight ×
-(neighbour's message − own message). The result becomes its next message. So a slow peer has few
-exchanges, and delays no other peer. If all peers are equally fast, this equals gossip with a mixing
-matrix, W @ X, delayed by one round.
-
-A peer is *idle* if it takes no training steps. Its model lacks the newest steps, so it gets other
-weights (`idle_async`). Its *lag* is its distance in the graph from the nearest peer that trains.
-The *merge* is the averaging after the last round. The *view* (`local.view`) has what the neighbours
-have reported.
+Theory of operation. Two neighbours swap their newest messages in the background (`edges`), while
+both go on training. After each round's steps, a peer adds the deltas of its completed exchanges,
+and the result becomes its next message. So a slow peer has few exchanges, and delays no other peer.
+If all peers are equally fast, this equals gossip with a mixing matrix, W @ X, delayed by one round.
+Idle peers get other weights (`idle_async`).
 
 Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
   equally fast peers would stay in the same pairs;
 - the weight of an edge is 1 / (1 + the larger number of exchanges that one of its ends has open at
-  a time), so the steps of a round never overshoot the average. If peers are weighted by their
-  numbers of training records, the weight is the neighbour's fraction of the records in a small
-  group: this peer, the neighbour, and enough of the largest other partners to fill the open
-  exchanges;
+  a time), so the deltas of a round never overshoot the average. Some jobs weight by records instead
+  (`_weight`);
 - before its last round is complete, a peer waits for the exchanges that are open, and begins no new
   exchange. It goes on giving its last message, which slower peers mix in each of their rounds;
 - neighbours that speak an earlier protocol version mix this peer's newest message, and give their
@@ -81,8 +72,7 @@ class AsyncExchange:
         self._local = local
         self._run = run
         self._job = setup.job
-        # Keeps this peer's newest message. `newest(UNFORGED)` returns the true message, even at a
-        # peer that sends forged ones for tests of robustness.
+        # Keeps only this peer's newest message.
         self._outbox = Outbox(
             layout=configured.layout,
             samples=configured.samples,
@@ -100,8 +90,6 @@ class AsyncExchange:
             ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
-        # `_older_pairs` averages in pairs with neighbours of an earlier protocol version. `_lags`
-        # tracks idle peers; `_lags.ignored` has the idle partners that get the weight 0.
         self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
         self._lags = AsyncLags(local, setup.job)
         # This peer's row of the mixing matrix, in the round of its newest message.
@@ -120,13 +108,11 @@ class AsyncExchange:
         return tolerated_lead(self._local.overlay.graph.topology.period)
 
     def peers_to_follow(self) -> tuple[str, ...]:
-        """Return the neighbours whose model this peer must take before its next round. There are
-        none, because in gossip the round numbers alone show who is ahead.
-        """
+        """Return none, because in gossip the round numbers alone show who is ahead."""
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """Called if one of the `peers_to_follow` gave no model. No-op, because there are none."""
+        """No-op: `peers_to_follow` is always empty."""
 
     # Messages and requests from neighbours.
 
@@ -164,9 +150,7 @@ class AsyncExchange:
     # The steps of a round.
 
     async def take_up_model(self) -> None:
-        """Called when the learner has a model that comes from no round of this peer, such as the
-        first model. No-op, because that matters only if all peers share one model.
-        """
+        """No-op: a model's origin matters only if all peers share one model."""
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -176,9 +160,7 @@ class AsyncExchange:
         return previous not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
-        """Discard the earlier messages and open exchanges, because this peer's model was
-        replaced.
-        """
+        """Discard the earlier messages and the open exchanges."""
         self._outbox.on_model_replaced()
         self._edges.on_model_replaced()
         self._lags.on_model_replaced()
@@ -188,9 +170,8 @@ class AsyncExchange:
         self.on_model_replaced()
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Let the learner add the steps of the completed exchanges (`mix`), and offer the result as
-        the next message. A peer that is cut off from its partners adds nothing, and its round does
-        not count, which means that it is repeated.
+        """Let the learner add the deltas of the completed exchanges (`mix`), and offer the result
+        as the next message. A peer that is cut off adds nothing, and its round does not count.
         """
         if trained.is_cut_off:
             self.on_model_replaced()  # no neighbour gets the message of this round
@@ -261,7 +242,7 @@ class AsyncExchange:
             weights = {peer: self._weight(peer) for peer in row.weights}
             if followed := self._lags.follow(replace(row, weights=weights), newest.data):
                 return followed
-        # Otherwise only the steps towards idle senders change, so that they undo no training.
+        # Otherwise only the deltas towards idle senders change, so that they undo no training.
         return self._lags.weigh(row, self._round_s)
 
     def _offer(self, number: int, outgoing: Outgoing) -> None:
@@ -316,22 +297,22 @@ class AsyncExchange:
         return HALF if self._is_older(peer) else self._weight(peer)
 
     def _weight(self, peer: str) -> float:
-        """Return a neighbour's mixing weight, by the rules of this module."""
+        """Return a neighbour's mixing weight."""
         # This is None unless the mixing graph itself prescribes the edge's weight.
         graph_weight = self._row.get(peer)
         sizes = self._local.sizes
         partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
-            # The weight is the neighbour's fraction of the records in a group. Besides this peer
-            # and the neighbour, the group has the largest partners that could have an exchange open
-            # at the same time. If the graph prescribes weights, it has all partners.
+            # The weight is the neighbour's fraction of the records of a few peers: this peer, the
+            # neighbour, and the largest partners that could have an exchange open at the same time.
+            # If the graph prescribes weights, all partners count.
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
             weighted_group = [
                 peer,
                 *(others[: self._at_once() - 1] if graph_weight is None else others),
             ]
-            # The last argument has the records in the neighbour's own group. With 0 there, only
-            # this peer's group limits the weight.
+            # The last argument has the records of the neighbour and its own partners. With 0 there,
+            # only this peer's side limits the weight.
             _, weights = sizes.weights(weighted_group, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
         # With k exchanges open at a time, each gets 1 / (1 + k), which leaves this peer as much.

@@ -1,6 +1,6 @@
 """Sends only the changes of a model, for `gossip.wire = "topk"` and `"sparse"`.
 
-Each learner keeps a *copy* of each neighbour's model, and adds the received changes to it
+Each learner keeps a *copy* of each neighbour's model as the reference for its changes
 (`learner.exchange.copies`). This module serves this peer's copy and its changes, and tracks which
 of the neighbours' copies the learner holds.
 
@@ -10,14 +10,6 @@ fetch the whole copy: on a new link, after a restart of either side, or if the m
 larger than the copy. The daemon gets the whole copy from the learner when a neighbour requests it.
 With `sparse`, copies begin with the initial model, which all peers have: a new neighbour fetches
 the changes of all rounds, unless they are larger than the copy or the model was replaced.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a peer's *message* is the model or update that it sends in a round;
-- a neighbour requests it with a `Want`, which names a *stream*. It gets an `Offer`, which describes
-  the bytes, and then the bytes (a `Blob`). In all three, `version` is the number of a round.
 
 Rules kept here:
 - changes only fit the copy that they continue. So consecutive changes form a *series* with a random
@@ -106,9 +98,7 @@ class Copies:
             del self._changes[min(self._changes)]
 
     async def prepare(self, receivers: Collection[str]) -> None:
-        """Get the whole copy from the learner, if one of this round's `receivers` may
-        request it.
-        """
+        """Get the whole copy from the learner, if one of the round's `receivers` may request it."""
         if not self._holders.issuperset(receivers):
             with suppress(FetchFailed):  # a neighbour's request will then fail too
                 await self.take()

@@ -1,11 +1,7 @@
-"""Downloads the newest models of several neighbours at the same time, for example when this peer
-joins a training that has already begun. A neighbour that gives its model is called a *donor*.
+"""Downloads the newest models of several donors at once, as when this peer joins a run late.
 
 A download waits for a model while its bytes arrive, unless most other transfers are much faster. A
-donor that sends nothing is skipped.
-
-A model's *layout* is a digest of its tensors' names and shapes. A model with another layout is
-refused.
+donor that sends nothing is skipped, and a model with another layout is refused.
 """
 
 from __future__ import annotations
@@ -80,7 +76,7 @@ class ModelDownloads:
         - `rounds`: the job's number of rounds. A model that claims more rounds is refused.
         - `max_byzantine`: how many donors may be Byzantine, and delay on purpose.
         - `refuse`: counts a refused model against its sender.
-        - `fragment`: which part of the models to download; 0 for the whole models.
+        - `fragment`: which fragment to download; 0 for the whole models.
         - `on_progress`: gets the number of bytes that have arrived from the quickest donor.
         """
         self._on_progress = on_progress

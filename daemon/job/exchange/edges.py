@@ -1,40 +1,37 @@
-"""Swaps models with neighbours in the background, so that no round of training waits for the
-transfers. Async jobs use this for all neighbours. Sync jobs use it for connections that are too
-slow for a round.
+"""Swaps messages with neighbours in the background, so that no round waits for the transfers.
 
-A peer's *message* is its model after a round. One swap of messages between two neighbours is an
-*exchange*, and the pair of neighbours is an *edge*.
+Async jobs use this for all neighbours, and sync jobs for slow connections.
 
-Theory of operation. After a round, a peer asks its *free* neighbours (with which it has no exchange
-in progress) for their newest messages x_j. It keeps its own newest message x_i, and the neighbour
-fetches that. Both continue to train. When each side has told the other that the message arrived
-(`Have`), each adds a *step*, which is the weighted difference, w (x_j − x_i) and w (x_i − x_j), to
-what it has learnt meanwhile. The two steps cancel, so the sum of the models does not change.
+Theory of operation. A pair of neighbours is an *edge*, which is *free* if it has no exchange in
+progress. After a round, a peer asks its free neighbours for their newest messages x_j, and they
+fetch its own newest message x_i. Both sides continue to train. When both messages have arrived, the
+sides add the deltas w (x_j − x_i) and w (x_i − x_j) to what they have learnt meanwhile. The two
+deltas cancel, so the sum of the models does not change.
 
 One exchange, which A opens:
 1. A requests the stream ASK from B. B accepts, and sends x_B.
 2. B requests the stream ANSWER from A, and A sends x_A.
 3. Each side sends `Have` when its download is complete. The note has the weight that it proposes.
 4. A side that has both the other's message and the other's `Have` has *completed* the exchange. It
-   adds the step between two rounds (`take_completed`). "Step" never means a training step here.
+   adds the delta between two rounds (`take_completed`).
 
 Rules kept here:
-- an edge is free again when this peer has a message that contains the last step over it. Otherwise
+- an edge is free again when this peer has a message that contains the last delta over it. Otherwise
   the same difference would be added twice;
-- `at_once` exchanges are open at a time, so that they do not share a slow connection. Then the
-  neighbours take turns: a neighbour is refused until this peer has asked all neighbours with which
+- `at_once` exchanges are open at a time, so that they do not share a slow line. The neighbours are
+  then served in order: a neighbour is refused until this peer has asked all neighbours with which
   it has exchanged less recently;
-- each side proposes a weight (its `share`), and w is the smaller of the two, so it is the same at
-  both sides. If peers are weighted by their numbers of training records, w times a side's records
-  is the same at both sides (`learner.job.sizes`);
-- a round adds steps whose weights sum to 1 at most, or it would overshoot the average. When the
+- w is the smaller of the two proposed weights, so it is the same at both sides. If peers are
+  weighted by their records, w times a side's records is the same at both sides
+  (`learner.job.sizes`);
+- a round adds deltas whose weights sum to 1 at most, or it would overshoot the average. When the
   number of neighbours has changed, more exchanges may be complete: the rest is added in the next
   round;
 - after a lost link, the exchange goes on over the next link. If a neighbour ends before the last
-  `Have` has arrived, only one side adds its step. This is rare and harmless;
+  `Have` has arrived, only one side adds its delta. This is rare and harmless;
 - some neighbours only give their message, and take nothing: neighbours on a one-way edge of the
   graph, and in async jobs neighbours that speak an earlier protocol version. Then this peer alone
-  adds its step.
+  adds its delta.
 """
 
 from __future__ import annotations
@@ -67,7 +64,7 @@ ASK = "slow"
 ANSWER = "slow answer"
 # How often an open exchange is checked if nothing else happens.
 CHECK_S = 1.0
-MAX_WEIGHT = 1 + 1e-9  # the limit for the sum of the weights of the steps that one round adds
+MAX_WEIGHT = 1 + 1e-9  # the limit for the sum of the weights of the deltas that one round adds
 NO_PEERS: Mapping[str, float] = MappingProxyType({})
 
 
@@ -161,7 +158,7 @@ class Edges:
         # the neighbour is free again.
         self._open: dict[str, Edge] = {}
         self._completed: dict[str, Exchanged] = {}
-        # The neighbours whose step has been added, but is in no message of this peer yet.
+        # The neighbours whose delta has been added, but is in no message of this peer yet.
         self._added: set[str] = set()
         self._last_exchange: dict[str, int] = {}  # by peer; a higher number is more recent
         self._queue: list[str] = []  # neighbours in the order in which they are asked
@@ -190,7 +187,7 @@ class Edges:
     def take_completed(self) -> tuple[Exchanged, ...]:
         """Remove and return the oldest completed exchanges, up to a total weight of 1.
 
-        The caller must add their steps to the model, and publish the resulting message, before it
+        The caller must add their deltas to the model, and publish the resulting message, before it
         calls `begin`.
         """
         taken = []
@@ -235,16 +232,12 @@ class Edges:
                 self._confirm(edge, edge.offer)
 
     def forget(self, peer: str) -> None:
-        """End the exchange with a neighbour that is gone, or whose training process has
-        restarted.
-        """
+        """End the exchange with a neighbour that is gone, or whose learner has restarted."""
         if peer in self._open:
             self._end(self._open[peer])
 
     def on_model_replaced(self) -> None:
-        """Discard all exchanges, because this peer's earlier messages no longer belong to its
-        model.
-        """
+        """Discard all exchanges, because the earlier messages do not belong to the new model."""
         self._completed.clear()
         for edge in list(self._open.values()):
             self._give_up(edge)
@@ -307,7 +300,7 @@ class Edges:
         next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in next_in_queue or peer not in self._queue
         # Accept a new exchange if there is room for it, the last exchange with this neighbour is
-        # over, and it is the neighbour's turn. Then fetch the neighbour's message in return.
+        # over, and the neighbour is next. Then fetch the neighbour's message in return.
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:
@@ -396,8 +389,7 @@ class Edges:
             return
         duration_s = edge.transfer.duration_s(trio.current_time())
         self._durations_s[peer] = duration_s
-        # The open exchanges have shared this peer's connection, so one alone would be that much
-        # faster.
+        # The open exchanges have shared this peer's line, so one alone would be that much faster.
         self._alone_s[peer] = duration_s / len(self._open)
         self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(

@@ -1,16 +1,11 @@
-"""Waits for the partners' messages in a round of a sync job, and detects connections that are too
-slow for a round. `daemon.job.exchange.rounds` calls it once in each round.
+"""Waits for the partners' messages in a round of a sync job, and detects slow connections.
 
-In a lockstep (sync) job, neighbours train the same round at the same time. A round's *partners* are
-the neighbours whose *messages* (models or updates) this peer averages (*mixes*) with its own. A
-partner first *announces* that its message is ready. The `Inbox` then downloads the message. The
-*view* (`local.view`) has what the neighbours have announced and reported. `number` is a round's
-number, and `local.changed()` waits until a message or any other news arrives.
+A partner first announces its message, and the `Inbox` then downloads it.
 
 Rules kept here:
 - a round waits for its partners as long as the limits in `daemon.job.state.waiting` allow;
-- if this peer continues without a partner's message, it tells the partner, which then does not mix
-  this peer's message either;
+- if this peer continues without a partner's message, it tells the partner (`Passed`), which then
+  does not mix this peer's message either;
 - a round does not wait for a partner on a slow connection.
 """
 
@@ -66,8 +61,7 @@ class Gathering:
     ) -> None:
         """`max_byzantine` is how many partners may be Byzantine. `must_ignore(peer, round)`
         returns whether that partner's message must be ignored, because it does not fit this peer's
-        round. `send_note(peer, note)` sends a small message to a neighbour; `Passed` says that this
-        peer has gone on without that neighbour's message.
+        round.
         """
         self._local = local
         self._inbox = inbox
@@ -80,8 +74,7 @@ class Gathering:
         self._late_rounds = Counter[str]()
         # The longest duration of a transfer that is not too slow for a round.
         self.max_duration_s = math.inf
-        # Set in jobs with a plan for slow connections (`planner`), whose rounds wait for every
-        # transfer above a minimum rate.
+        # Set in jobs with a plan, whose rounds wait for every transfer above a minimum rate.
         self.waits_for_all: WaitsForAll | None = None
 
     def is_slow(self, peer: str) -> bool:
@@ -185,8 +178,7 @@ class Gathering:
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(deadline, now + min(CHECK_S, soon_s))):
                 await self._local.changed()
-        # A partner whose message has arrived drops out of the counter, so its count starts again at
-        # 0.
+        # A partner whose message has arrived drops out of the counter, and starts again at 0.
         self._late_rounds = Counter({peer: self._late_rounds[peer] + 1 for peer in missing})
         for peer in missing:
             self._local.view.on_missing(peer, number)

@@ -1,14 +1,9 @@
-"""Sets the averaging weights in an async job (where no peer waits for another peer) if some peers
-are *idle*. An idle peer takes no training steps, for example because its training script has ended,
-but still averages.
+"""Sets the mixing weights of an async job in which some peers are idle.
 
 An idle peer's model lacks the newest steps, so plain averaging with it would undo progress
-(`learner.job.lags` has the theory). Therefore each peer announces its *lag*: 0 if it trains (it is
-*active*), and positive if it is idle. A *message* is the model that a peer sends to a *partner*, a
-neighbour with which it averages.
-
-In an async job, peers are in different rounds. So a lag is only the number of hops to the nearest
-active peer.
+(`learner.job.lags` has the theory). Therefore each peer announces its lag, which is 0 if it is
+*active*: it takes steps. The peers of an async job are in different rounds, so here a lag is only
+the number of hops to the nearest active peer.
 
 Rules kept here:
 - an idle peer takes the mean of the messages that have arrived, if at least one sender has a
@@ -54,7 +49,7 @@ class AsyncLags:
         self._job = job
         # This peer's lag.
         self.own = 0
-        self.ignored: Collection[str] = ()  # idle partners that pass on nothing new
+        self.ignored: Collection[str] = ()  # idle partners that get the weight 0
         self._lags: dict[str, int] = {}  # the lag of each partner
         self._previous: dict[str, Payload] = {}  # this peer's last message to each idle partner
 
@@ -73,7 +68,7 @@ class AsyncLags:
         """Update this peer's lag from the lags of a round's partners. `finished` lists the partners
         that have done all their rounds.
         """
-        if not heeds_lags(self._job, trained.round):  # for example with a robust mixing rule
+        if not heeds_lags(self._job, trained.round):  # for example with a robust rule
             self.own = 0
             self.ignored = ()
             self._lags = {}

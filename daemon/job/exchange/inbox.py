@@ -1,19 +1,4 @@
-"""Fetches the neighbours' messages (their models or updates) in the background while this peer
-trains. `Inbox` keeps them until their round, and `Gathered` is what a round passes to the learner
-to mix.
-
-A neighbour *announces* each message with a small note, and then *offers* it with its size and
-*layout* (a digest of the tensors' names and shapes). To request it *ahead* means before it exists.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
-  other;
-- in an *async* job, no peer waits for another peer;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- the *joint model* is a model of which all peers hold an identical copy.
+"""Fetches the neighbours' messages while this peer trains, and keeps them until their round.
 
 Rules kept here:
 - a message is requested ahead, so that it travels as soon as it exists. If that was not possible or
@@ -148,9 +133,9 @@ class Gathered:
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
-    # Peers whose updates are in a secure sum, and so are not in `received`.
+    # The peers whose updates are in a secure sum, and so are not in `received`.
     summed: tuple[str, ...] = ()
-    # The wait for a paused partner, or for a secure sum's group. It is no time of the round.
+    # The wait for a paused partner, or for a sum group. It is no time of the round.
     idle_s: float = 0.0
     sits_out: bool = False  # see `learner.job.agreement`
     # The plan of this exchange; None if it is the same as without a plan.
@@ -198,9 +183,7 @@ class Inbox:
         self._from: defaultdict[str, Incoming] = defaultdict(Incoming)  # by neighbour
 
     def ask(self, peer: str, version: int, stream: str = STREAM) -> None:
-        """Request a neighbour's message of round `version` ahead, so that it is sent as soon as it
-        exists.
-        """
+        """Request a neighbour's message of round `version` ahead."""
         self._request(peer, version, stream)
 
     def has_asked(self, peer: str, version: int, stream: str) -> bool:

@@ -1,5 +1,6 @@
-"""Defines `Exchange`, the interface through which a round sends its model and gets those of its
-neighbours. To add an exchange, write a class and list it in `round.modes`.
+"""Defines `Exchange`, through which a round sends its message and gets those of its partners.
+
+To add an exchange, write a class and list it in `round.modes`.
 
 A round calls `before_training`, trains, and calls `average`. The exchange decides everything in
 between: what it offers, what it fetches and waits for, and in how many phases. It can send its own
@@ -12,24 +13,9 @@ Every exchange keeps these rules:
   is working;
 - `average` calls `mix` exactly once, because this completes the round in the learner.
 
-A round *counts* if it advances the round number; otherwise it is repeated. In plain gossip, each
-peer has its own model, and a round that does not count still trains that model. In a *joint*
-exchange (`is_all_or_nothing`, as with secure aggregation), all members have the same model, and a
-round that does not count is discarded: the peer returns to that model, and the round has no result
-and uses up none of the job's rounds.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a peer's *message* is the model or update that it sends in a round;
-- a *note* is a small message to one neighbour;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
-  other;
-- in an *async* job, no peer waits for another peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon.
+In plain gossip, each peer has its own model, and a round that does not count still trains that
+model. If the exchange is all or nothing, such a round is discarded: the peer returns to the joint
+model, and the round has no result and uses up none of the job's rounds.
 """
 
 from __future__ import annotations
@@ -68,7 +54,7 @@ class Setup:
     configured: Configured  # the learner's reply to Configure
     # Copies the current model from the learner.
     take_model: TakeModel
-    # Returns whether the run compresses its exchanges by a plan (`planner`). The job's author may
+    # Returns whether the run compresses its exchanges by a plan (`planner`). The leader may
     # announce that after the run has begun.
     has_plan: Callable[[], bool] = lambda: False
     # The same for whether a small network mixes all with all, and whether steps may be scaled.
@@ -116,7 +102,7 @@ class Mixer(Protocol):
 
 @runtime_checkable
 class NeedsGroup(Protocol):
-    """An exchange that discards a round's work unless this peer is in a group."""
+    """An exchange that discards a round's work unless this peer is in a sum group."""
 
     def why_wait(self) -> str:
         """Return the reason why training the next round would be in vain, to show it to the user;
@@ -182,7 +168,7 @@ class Exchange(Protocol):
     lockstep: ClassVar[bool]
     # Whether all members have the same model after each round, and no other model ever leaves a
     # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
-    # the run needs no final averaging.
+    # the run needs no merge.
     is_all_or_nothing: ClassVar[bool]
     # The kinds of message that this exchange sends. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages]
@@ -201,8 +187,8 @@ class Exchange(Protocol):
         """Return the neighbours whose model this peer has to take before its next round.
 
         Only an exchange that knows more than their round numbers returns any, so they may be in
-        this peer's round. The exchange calls `LocalPeer.touch` when leaders appear, also in a pause
-        and after the last round."""
+        this peer's round. The exchange calls `LocalPeer.touch` when such peers appear, also in a
+        pause and after the last round."""
 
     def on_not_given(self, peer: str) -> None:
         """Record that one of the `peers_to_follow` did not give a usable model, and leave it out of
@@ -212,8 +198,9 @@ class Exchange(Protocol):
     # The steps. Each may raise LearnerFailed or LearnerDied.
 
     async def take_up_model(self) -> None:
-        """Tell a joint exchange that the learner has a model that does not come from a round of
-        this peer: the run's first model, a neighbour's model, or the model of a new script.
+        """Tell an all-or-nothing exchange that the learner has a model that does not come from a
+        round of this peer: the run's first model, a neighbour's model, or the model of a new
+        script.
 
         Before the first call, this peer has no model to give, and no `peers_to_follow`.
         """

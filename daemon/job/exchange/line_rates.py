@@ -1,8 +1,6 @@
 """Measures the rate, in bytes per second, at which each partner's messages arrive.
 
-A *partner* is a peer with which this peer averages models. Its *message* is its *whole*
-(uncompressed) model, or compressed *changes*. A *line* is a peer's internet connection. `planner`
-uses the rates to choose how strongly to compress; that choice is the *plan*.
+The plan uses the rates to choose how strongly to compress.
 
 Rules kept here:
 - a rate includes the latency, and the other transfers that share the two lines. So a message of

@@ -1,12 +1,9 @@
-"""Finds the sites whose *line* (their own internet connection) is much slower than the others'. A
-*site* is a peer that trains. In a sync job, rounds normally wait for the *messages* (models) of all
-*partners* (the neighbours that average with this peer). They do not wait for these sites
-(`slow_exchanges`).
+"""Finds the peers whose line is much slower than the others', so that rounds need not wait.
 
-A round already skips a partner whose transfer is much slower than the others
-(`daemon.job.state.waiting`). But at a site on a slow line, all transfers are equally slow. So that
-site would wait for all of them, and its fast partners would wait for its next round. Therefore each
-peer measures its own line, and tells its neighbours.
+A sync round already skips a partner whose transfer is much slower than the others
+(`daemon.job.state.waiting`). But at a peer on a slow line, all transfers are equally slow. So that
+peer would wait for all of them, and its fast partners would wait for its next round. Therefore each
+peer measures its own line, and tells its neighbours. `slow_exchanges` acts on the result.
 
 Without I/O. Rules kept here:
 - a line is measured by its *time*: the seconds that one message would take if it had the whole line
@@ -15,7 +12,7 @@ Without I/O. Rules kept here:
 - times are kept while a peer is away, so that its slow line is not overloaded when it returns. The
   first faster transfer corrects them. A neighbour's time is forgotten when this peer has measured
   KEPT_MEASUREMENTS rounds without it, or blocks it;
-- a neighbour that announces no time, as in earlier versions, is neither slow nor fast.
+- a neighbour that announces no time, as in earlier releases, is neither slow nor fast.
 """
 
 from __future__ import annotations
@@ -34,8 +31,8 @@ KEPT_MEASUREMENTS = 30
 def line_time_s(transfers: Iterable[Transfer]) -> float:
     """Estimate the line's time from transfers that may have overlapped; 0 if nothing arrived.
 
-    For the period of each transfer, divide its duration by the number of messages that all
-    transfers together carried in it. The smallest result counts.
+    Divide each transfer's duration by the number of messages that all transfers together carried
+    meanwhile. The smallest result counts.
     """
     # The rate of each transfer, in messages per second. A transfer has received `fraction` of its
     # message between the times `began_s` and `progress_s`.

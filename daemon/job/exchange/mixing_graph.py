@@ -1,13 +1,9 @@
-"""Helper functions for the mixing graph and the mixing weights of gossip averaging.
+"""Passes a job's topology to the overlay, and reads the rows of the mixing matrix from it.
 
-The *mixing graph* says who averages models with whom. A peer's neighbours in it are its *partners*.
-A peer's *row* of the mixing matrix maps each partner to its weight, or to None if a rule such as
-Metropolis computes the weight. A *learner* is a member that trains. The overlay (the peer-to-peer
-network) builds the graph from the job's settings, which `topology_of` converts for it.
+A `Row` maps each partner to its weight, or to None if a rule such as Metropolis computes the
+weight. The weight of a missing partner is added to the peer's own weight, so rows sum to 1.
 
-A graph can change from round to round, and repeats after its *period*. The rounds are numbered from
-1, but the graphs of a period from 0. The weight of a missing partner is added to the peer's own
-weight, so rows sum to 1.
+Rounds are numbered from 1, but the graphs of a period from 0.
 """
 
 from __future__ import annotations
@@ -55,7 +51,7 @@ def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
 
 
 def rows_of(graph: Graph, number: int) -> Rows:
-    """Return the rows of all learners in round `number`, as this peer computes them."""
+    """Return the rows of all training members in round `number`, as this peer computes them."""
     return {peer: graph.mixing(peer, number - 1) for peer in graph.learners()}
 
 
@@ -74,8 +70,8 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
 
 
 def participants(overlay: Group) -> int:
-    """Return a digest of the live learners and their SWIM incarnations. It changes when a learner
-    joins, leaves or restarts, and is never 0.
+    """Return a digest of the live training members and their incarnations. It changes when one of
+    them joins, leaves or restarts, and is never 0.
     """
     peers = sorted(
         f"{entry.peer_id} {entry.incarnation}" for entry in overlay.members.live() if entry.learner

@@ -1,17 +1,15 @@
-"""Lets this peer train AD-PSGD (asynchronous pairwise averaging) with neighbours that speak the old
-protocol version 12 or 13. `async_rounds` calls it.
+"""Trains AD-PSGD (asynchronous pairwise averaging) with neighbours of protocol version 12 or 13.
 
 In those versions, a peer fetches the model x_j of one random neighbour, as it was after that
-neighbour's last mixing, and moves its own model x_i to the average. The neighbour has to take the
-opposite step, (x_i − x_j) / 2: it fetches this step and adds it at its next mixing. This peer plays
-only the passive role: it gives its model, and then fetches the opposite step. A *mixing* is the
-averaging at the end of a round. Peers of later versions use another protocol (`edges`).
+neighbour's last mixing, and moves its own model x_i to the average. The neighbour fetches the
+opposite delta, (x_i − x_j) / 2, and adds it at its next mixing. This peer plays only the
+neighbour's role. Peers of later versions use `edges`.
 
 Rules kept here:
-- a model is given to one neighbour between two mixings. With several, the sum of the opposite steps
-  would overshoot the average;
-- no more than MAX_STEPS steps wait to be mixed, or are being fetched from the same neighbour;
-  further steps are dropped.
+- a model is given to one neighbour between two mixings. With several, the sum of the opposite
+  deltas would overshoot the average;
+- no more than `MAX_STEPS` deltas wait to be mixed, or are being fetched from the same neighbour;
+  further ones are dropped.
 """
 
 from __future__ import annotations
@@ -32,14 +30,14 @@ from overlay.wire.messages import Offer
 log = logging.getLogger("gossipd.train")
 
 # The stream names under which the two payloads are fetched: a model for averaging, and the opposite
-# step for the peer that gave the model.
+# delta for the peer that gave the model.
 MODEL_TO_AVERAGE = "lend"
 OPPOSITE_STEP = "owed"
 MAX_STEPS = 8
 
 
 class OlderPairs:
-    """Serves this peer's model to such neighbours, and fetches their opposite steps."""
+    """Serves this peer's model to such neighbours, and fetches their opposite deltas."""
 
     def __init__(
         self, local: LocalPeer, nursery: trio.Nursery, *, run: str, configured: Configured
@@ -49,17 +47,15 @@ class OlderPairs:
         self._run = run
         self._configured = configured
         self._model: Blob | None = None  # the model on offer; None once a neighbour has fetched it
-        self._steps: list[Buffer] = []  # the opposite steps for the next mixing
-        self._fetching: Counter[str] = Counter()  # how many steps are being fetched from each peer
+        self._steps: list[Buffer] = []  # the opposite deltas for the next mixing
+        self._fetching: Counter[str] = Counter()  # how many are being fetched from each peer
 
     def offer(self, model: Blob | None) -> None:
         """Make the model after a mixing available to one neighbour."""
         self._model = model
 
     def provide(self) -> Blob:
-        """Return the model to the first neighbour that asks. Raises FetchFailed for later
-        neighbours.
-        """
+        """Return the model to the first neighbour that asks. Raises FetchFailed for later ones."""
         if self._model is None:
             raise FetchFailed("another neighbour averages with this peer's model")
         model = self._model
@@ -67,21 +63,19 @@ class OlderPairs:
         return model
 
     def on_paired(self, peer: str, round: int) -> None:
-        """Start fetching the opposite step from a neighbour that has averaged with this peer's
-        model.
-        """
+        """Start fetching the opposite delta from a neighbour that has averaged with this peer."""
         if len(self._steps) < MAX_STEPS and self._fetching[peer] < MAX_STEPS:
             self._fetching[peer] += 1
             self._nursery.start_soon(self._fetch_step, peer, round)
 
     def take(self) -> tuple[Buffer, ...]:
-        """Remove and return the steps to add to the model, each as bytes, float32 [values]."""
+        """Remove and return the deltas to add to the model, each as bytes, float32 [values]."""
         steps = tuple(self._steps)
         self._steps = []
         return steps
 
     async def _fetch_step(self, peer: str, round: int) -> None:
-        """Fetch a neighbour's opposite step, and keep it for the next mixing."""
+        """Fetch a neighbour's opposite delta, and keep it for the next mixing."""
 
         def check(offer: Offer) -> None:
             check_fit(offer, self._configured.layout, self._configured.message_bytes)

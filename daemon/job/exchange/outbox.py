@@ -1,24 +1,16 @@
-"""Keeps what neighbours can fetch from this peer: the messages of its last rounds, and its model
-for peers that join. A *message* is the model or update that a round sends.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
-- an *attacker* is a peer that is configured to send forged messages, to test robustness.
+"""Keeps what neighbours can fetch: this peer's last messages, and its model for peers that join.
 
 Rules kept here:
 - two rounds are kept, because neighbours in a sync job are at most one round apart. More are kept
   if the mixing graph changes (`neighbours.tolerated_lead`). To save memory, the oldest message is
   freed before the next message is made, if all its receivers have passed its round. A message that
   all receivers have confirmed is freed at once;
-- a neighbour may request a message before it exists. It then gets the message only if this peer
-  chooses it as a partner in that round;
+- a neighbour that requests a message ahead gets it only if this peer chooses it as a partner in
+  that round;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
-  and kept until another part is requested or the next message is made;
-- an attacker has a forged message for each neighbour, which it also gives as its model.
+  and kept until another fragment is requested or the next message is made;
+- a peer can be configured as an *attacker*, to test robustness. It then has a forged message for
+  each neighbour, which it also gives as its model.
 """
 
 from __future__ import annotations
@@ -116,8 +108,7 @@ class Receivers:
 class Outbox:
     """The messages and the model that neighbours can fetch in one run.
 
-    Each blob is offered with `layout` (a digest of the tensors' names and shapes) and `samples`
-    (the number of training records).
+    Each blob is offered with `layout`, and with `samples`, the number of training records.
     """
 
     def __init__(
@@ -173,7 +164,7 @@ class Outbox:
         """Return the blob that a neighbour requests. Raises FetchFailed.
 
         `completed` is the number of rounds that this peer has completed. `has_ended` is true after
-        the run's end, when the final averaging has changed the model since the last round.
+        the run's end, when the merge has changed the model since the last round.
         """
         if want.stream == STREAM:
             return self._round(peer, want.version)

@@ -1,4 +1,8 @@
-"""Measures this peer's times for the plan, and what its turns prove about all members' times."""
+"""Measures this peer's times for the plan, and what its turns prove about all members' times.
+
+A turn includes the wait for all partners, so none of them can have been slower than that turn. A
+`Witness` holds such bounds (`learner.job.member_state`).
+"""
 
 from __future__ import annotations
 

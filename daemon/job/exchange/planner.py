@@ -1,18 +1,17 @@
 """Measures what a plan needs, and exchanges that with the partners of a sync job.
 
-Theory of operation. Members with a joint model are all linked. Before each exchange, each tells the
-others its `Conditions`: its measured times, and the digest of its joint model. From these notes all
-find the same form of the messages, and the same next turn (`learner.job.group_plan`). The messages
-then travel as in any sync round. A turn may span several rounds; its exchange has the number of the
-last of these rounds. For example, a turn with span 4 that begins with round 9 ends with exchange
-12. In a large network, or one with a named topology, the same happens among neighbours.
+Theory of operation. Members with a joint model are all linked. Before each exchange, each sends the
+others its `Conditions`. From these notes all find the same form of the messages, and the same next
+turn (`learner.job.group_plan`). The messages then travel as in any sync round. An exchange has the
+number of its turn's last round. For example, a turn with span 4 that begins with round 9 ends with
+exchange 12. In a large network, or one with a named topology, the same happens among neighbours.
 
 Rules kept here:
 - the plan costs no wait of its own, except for the partners' notes. A note is sent when a turn
-  begins. If the base is not known yet then, the note is sent after the turn's steps;
+  begins. If the reference's digest is not known yet then, the note is sent after the turn's steps;
 - only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
 - a member that is out of step, as after a join, ends its turn with the others' next exchange. If it
-  lacks their joint model, it enters as `learner.job.agreement` describes;
+  lacks their joint model, it becomes an entrant;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
 - with a partner that plans nothing, such as an older release, all rounds run as without a plan.
@@ -168,9 +167,7 @@ class Planner:
         return self.turn.is_planned and (is_later or peer in self._notes.impossible)
 
     def metrics(self) -> ExchangePlan | None:
-        """Describe this exchange's plan for the metrics; None if it is the same as
-        without a plan.
-        """
+        """Describe this exchange's plan for the metrics; None if it changes nothing."""
         decision = self.decision
         if decision.form == Whole() and self.turn in (Turn(), UNPLANNED):
             return None
@@ -198,7 +195,7 @@ class Planner:
             self.send_conditions([peer])  # so that its first turn is in step
 
     def begin_anew(self) -> None:
-        """Forget the last decision and the base, because this peer's round has jumped."""
+        """Forget the last decision and the reference, because this peer's round has jumped."""
         self.decision = Decision()
         self.exchange_round = 0
         self._reference_digest = None
@@ -241,7 +238,7 @@ class Planner:
             await await_first_links(self._local)
         if mixes_with_all:
             choose_graph(self._local, self._job)
-        # All links share this peer's line, so each transfer needs only its part of MIN_RATE.
+        # All links share this peer's line, so each transfer needs only a fraction of MIN_RATE.
         shared_rate = MIN_RATE / max(1, len(self._local.overlay.links))
         waits_for_all = has_plan and self._all_speak(PLANS_SINCE)
         self._gathering.waits_for_all = WaitsForAll(shared_rate) if waits_for_all else None
@@ -255,7 +252,7 @@ class Planner:
             return
 
         # Step 3: begin the turn, but do not let it reach beyond the run's last round. Measure the
-        # lines, and send the conditions now if the base is known, so that they travel during
+        # lines, and send the conditions now if the reference is known, so that they travel during
         # training.
         if not self._mixed_with and self._is_with_all and self._workload.can_span:
             turn = self._turn_of_others(number) or turn
@@ -295,7 +292,7 @@ class Planner:
         began = trio.current_time()
         self._follows_plan = done.follows_plan
         self._times.on_steps(done, self.turn.span)
-        if self._reference_digest is None:  # `begin` could not send them without the base
+        if self._reference_digest is None:  # `begin` could not send the conditions yet
             self._copy_names = done.copy_names
             self._publish_conditions("" if self._is_copied else done.reference_digest)
         self._is_copied = False
@@ -371,7 +368,7 @@ class Planner:
         self._reference_digest = mixed.reference_digest
         self._copy_names = mixed.copy_names
 
-    # The group.
+    # The partners and their conditions.
 
     @property
     def _last_round(self) -> int:
@@ -401,9 +398,7 @@ class Planner:
         return all(overlay.version_of(peer) >= version for peer in self._partners())
 
     def _publish_conditions(self, reference_digest: str) -> None:
-        """Build this peer's conditions for the current exchange, and send them to all
-        neighbours.
-        """
+        """Build this peer's conditions for this exchange, and send them to all neighbours."""
         me = self._local.overlay.my_id
         partners = self._partners()
         witness = self._times.witness(trio.current_time() - self._turn_began)
@@ -438,7 +433,7 @@ class Planner:
         local = self._local
         if self._own_conditions is None:
             return
-        learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may lag
+        learners = {*local.overlay.graph.learners(), *self._partners()}  # the graph may be stale
         for peer in peers:
             may_train = peer in learners and not local.ignores(peer)
             if may_train and local.overlay.version_of(peer) >= DAMPING_SINCE:

@@ -1,33 +1,14 @@
-"""Implements `RoundExchange`: how peers average (*mix*) their models in a round of a sync job, in
-which neighbours wait for each other. After its local training, a peer makes its message available,
-and *announces* it to the neighbours. It then waits for the messages of its *partners* (the
-neighbours that it mixes with in this round), and computes the mixing weights.
+"""Exchanges models in a round of a sync job, in which neighbours wait for each other.
 
-A round calls `before_training`, trains, and calls `average` (see `interface`). It *counts* if it
-advances the round number; otherwise it is repeated.
-
-Terms:
-- the *view* (`local.view`) has what the neighbours have announced and reported;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a peer's *message* is the model or update that it sends in a round;
-- a *note* is a small control message to one neighbour, such as an announcement. "Message" alone
-  never means a note here;
-- a *background exchange* swaps models with a neighbour whose connection is too slow for a round. It
-  lasts several rounds, and no round waits for it (`slow_exchanges`, `edges`);
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- a *line* is a peer's connection to the internet;
-- the *mixing graph* says who averages models with whom. A `Row` of its matrix has a weight for each
-  neighbour, or None if the graph leaves the weight to the mixing rule;
-- *copies* exist only with `gossip.wire` topk or sparse. Each peer then keeps a copy of its
-  neighbours' models, and messages hold only changes.
+After its steps, a peer makes its message available, and announces it to the neighbours. It then
+waits for the messages of its partners, and computes the mixing weights.
 
 Rules kept here:
-- messages are requested before they exist, and sent when their sender announces the receiver as a
-  partner. So a round waits for the one-way latency, not for a round trip, and at most as long as
-  `gathering` allows;
+- messages are requested ahead, and sent when their sender announces the receiver as a partner. So a
+  round waits for the one-way latency, not for a round trip, and at most as long as `gathering`
+  allows;
 - a round does not wait for a partner on a slow connection, but the two still announce their rounds,
-  so that neither runs ahead. If the algorithm allows it, they exchange over several rounds
+  so that neither runs ahead. If the algorithm allows it, they exchange in the background
   (`slow_exchanges`);
 - partners confirm a large message with a `Receipt`. When all partners have confirmed, the message's
   memory is freed. A late or older partner confirms nothing, and can fetch the message as long as
@@ -98,7 +79,7 @@ RECEIPT_BYTES = 4 << 20
 # Compressed changes are smaller than a whole message, unless a tiny model has many tensors. They
 # may exceed its size by this much.
 MAX_EXTRA_BYTES = 1 << 16
-# The messages of the *merge*, the averaging after the last round (`daemon.job.merging`).
+# What the merge sends (`daemon.job.merging`).
 MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics=(MERGE.name,))
 
 
@@ -123,7 +104,7 @@ class RoundExchange:
         self._run = run
         self._job = job
         self._configured = configured
-        self._slow = SlowConnections()  # the neighbours whose connections are too slow for a round
+        self._slow = SlowConnections()
         # The peers whose background exchanges were added before this round.
         self._exchanged: tuple[str, ...] = ()
         self.epoch = 0  # a digest of the participating peers
@@ -135,7 +116,7 @@ class RoundExchange:
         self._announced_to: set[str] = set()
         # For each recent round: the neighbours that are to fetch this peer's message.
         self._receivers = Receivers()
-        # Handles idle peers, whose messages have no new training steps, for example in the weights.
+        # Adjusts the mixing weights to idle peers.
         self._lags = Lags(job)
         self._scales_steps = setup.scales_steps
         self._scaling = damping.Scaling()  # as it is announced in this round
@@ -164,6 +145,7 @@ class RoundExchange:
             take_model=setup.take_model,
             rounds=lambda: self.lead + 1,
         )
+        # With `gossip.wire` topk or sparse, messages hold only the changes of a model's copy.
         self._store: WholeMessages | Copies = (
             Copies(configured, setup.take_model, self._outbox)
             if job.gossip.sends_changes
@@ -187,13 +169,11 @@ class RoundExchange:
         return self.planner.lead
 
     def peers_to_follow(self) -> tuple[str, ...]:
-        """Return the neighbours whose model this peer must take before its next round. There are
-        none, because in gossip the round numbers alone show who is ahead.
-        """
+        """Return none, because in gossip the round numbers alone show who is ahead."""
         return ()
 
     def on_not_given(self, peer: str) -> None:
-        """Called if one of the `peers_to_follow` gave no model. No-op, because there are none."""
+        """No-op: `peers_to_follow` is always empty."""
 
     # Messages and requests from neighbours.
 
@@ -218,16 +198,13 @@ class RoundExchange:
                 self._edges.on_have(peer, note)
 
     def on_linked(self, peer: str) -> None:
-        """Repeat over a new link the notes that the neighbour may have missed while it
-        had no link.
-        """
+        """Repeat over a new link the notes that the neighbour may have missed."""
         # The conditions come first, or the neighbour would conclude that this peer has no plan.
         self.planner.send_conditions([peer])
         for note in self._last_notes[peer].values():
             self._local.send(peer, note)
         if self._announced is not None and peer not in self._announced_to:
-            # Otherwise the neighbour would wait for this announcement until the next round's
-            # announcement.
+            # Otherwise the neighbour would wait for this announcement until the next round's.
             self._announced_to.add(peer)
             self._send_note(peer, self._announced)
         self._edges.on_linked(peer)
@@ -276,9 +253,7 @@ class RoundExchange:
     # The steps of a round.
 
     async def take_up_model(self) -> None:
-        """Called when the learner has a model that comes from no round of this peer, such as the
-        first model. No-op, because that matters only if all peers share one model.
-        """
+        """No-op: a model's origin matters only if all peers share one model."""
 
     async def before_training(self, number: int) -> bool:
         """Begin round `number`. Returns whether the participating peers have changed since the last
@@ -313,9 +288,7 @@ class RoundExchange:
         return previous_epoch not in (0, self.epoch)
 
     def on_model_replaced(self) -> None:
-        """Discard all earlier messages and open exchanges, because this peer's model was
-        replaced.
-        """
+        """Discard the earlier messages and the open exchanges."""
         self._outbox.on_model_replaced()
         self._store.on_model_replaced()
         self.planner.on_model_replaced()
@@ -345,8 +318,7 @@ class RoundExchange:
             self._scaling = damping.announced(
                 trained.scaling, is_complete=is_complete(self._local, number)
             )
-        # Step 1: exchange the messages. A peer that is cut off from the others exchanges nothing,
-        # and its round does not count.
+        # Step 1: exchange the messages. A peer that is cut off exchanges nothing.
         if trained.is_cut_off:
             gathered = Gathered()
         else:
@@ -450,8 +422,7 @@ class RoundExchange:
         self._send_receipts(number, received)
         await self._background.keep_pace(began - local_s)
         # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
-        # senders do not hear that a line is slow. And a job with a plan (`planner`) waits for each
-        # line.
+        # senders do not hear that a line is slow. And a job with a plan waits for each line.
         is_two_way = partners == receivers
         has_plan = self._gathering.waits_for_all is not None
         if is_two_way and not has_plan:

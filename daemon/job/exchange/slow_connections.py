@@ -1,10 +1,8 @@
-"""Remembers the connections that were too slow for a sync round, and decides when to try them
-again.
+"""Remembers the connections that were too slow for a sync round, and when to try them again.
 
-In a sync job, each round of training waits for the models of some neighbours. It does not wait for
-a neighbour whose connection is marked as slow here (`gathering` sets the mark). The mark is lifted
-after some rounds, with exponential backoff. Such a try costs bandwidth but no time, because a round
-does not wait for this connection alone. This module does no I/O.
+`gathering` adds a connection, and rounds then do not wait for it. It is tried again after some
+rounds, with exponential backoff. Such a try costs bandwidth but no time, because a round does not
+wait for this connection alone. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -27,13 +25,11 @@ class Connection:
 
 
 class SlowConnections:
-    """The slow connections of one training run. `peer in slow` is true if the connection to that
-    neighbour is slow.
-    """
+    """The slow connections of one run. `peer in slow` tests the connection to a neighbour."""
 
     def __init__(self) -> None:
         self._connections: dict[str, Connection] = {}
-        # True if this peer's own internet access is slow, and with it every connection.
+        # True if this peer's own line is slow, and with it every connection.
         self.is_own_slow = False
 
     def __contains__(self, peer: str) -> bool:
@@ -54,7 +50,7 @@ class SlowConnections:
         self._connections.pop(peer, None)
 
     def retry(self, number: int) -> None:
-        """Lift the mark from the connections that are due for a try in round `number`."""
+        """Treat the connections that are due for a try in round `number` as fast again."""
         for connection in self._connections.values():
             connection.is_slow = connection.is_slow and number < connection.retry_at
 

@@ -1,27 +1,19 @@
 """Exchanges models in the background with partners that are too slow to reach in a sync round.
 
-In a sync job, each round normally waits for the models (*messages*) of its *partners*, the
-neighbours with which this peer averages. In a background exchange, two peers send each other their
-newest messages, and go on training. Some rounds later both messages have arrived. Each peer then
-adds a *step* to its model: weight * (partner's message - own message). The usual weight is 1/2.
-`edges` has the protocol; this module chooses the partners and the weights.
+`edges` has the protocol; this module chooses the partners and the weights. The usual weight of a
+delta is 1/2. A job that sends only changes (`copies`) sends the whole copy here.
 
-Terms:
-- a *connection* joins two peers. It is slow if one of them finds that a message takes too long for
-  a round (`Gathering.is_slow`). `SlowConnections` remembers this peer's findings;
-- a *line* is one peer's internet access, which all its connections share. It is slow if it is much
-  slower than the fastest neighbour's line (`LineSpeeds`);
-- *copies* exist only with `gossip.wire` topk or sparse. Peers then keep a copy of each neighbour's
-  model, and rounds send only changes. A background exchange sends the whole copy.
+All connections of a peer share its line. A line is slow if it is much slower than the fastest
+neighbour's line (`LineSpeeds`).
 
 Rules kept here:
 - if this peer's line and at least one of its connections are slow, it exchanges with all partners
   in the background, one after the other. Until then, it mixes in every round;
 - if a partner's line is slow too, this peer makes its rounds longer, so that an exchange takes
-  about SPAN rounds at most. Otherwise a few fast sites could end the job before the slow ones have
-  mixed;
+  about `SPAN` rounds at most. Otherwise a few fast peers could end the job before the slow ones
+  have mixed;
 - where several lines are slow, a peer on a fast line has two exchanges open. The weight is then
-  1/3, so that two steps give the mean of three models.
+  1/3, so that two deltas give the mean of three models.
 """
 
 from __future__ import annotations
@@ -47,7 +39,7 @@ from learner.job.sizes import weighs_records
 from learner.protocol.messages import Meet, Met
 from overlay.transfer.data_link import Blob, FetchFailed
 
-# The number of rounds that an exchange between two slow lines should take. With more, slow sites
+# The number of rounds that an exchange between two slow lines should take. With more, slow peers
 # drift further apart between two exchanges. With 1, all peers would wait for them.
 SPAN = 2
 # The maximum number of open exchanges. Each holds two messages in memory.
@@ -158,9 +150,7 @@ class SlowExchanges:
         self.speeds.measure(transfers, work_s=local_s / len(self._partners))
 
     async def add(self, completed: Sequence[Exchanged]) -> tuple[str, ...]:
-        """Add completed exchanges to the model. Returns the peers whose messages the learner (the
-        training process) accepted.
-        """
+        """Add completed exchanges to the model. Returns the peers whose messages were accepted."""
         for exchanged in completed:
             self._on_completed(exchanged)
         added = []
@@ -179,11 +169,11 @@ class SlowExchanges:
     # Internals.
 
     def _weight(self, exchanged: Exchanged) -> float:
-        """Return the weight of an exchange's step: usually the one that both peers agreed on.
+        """Return the weight of an exchange's delta: usually the one that both peers agreed on.
 
-        The exception is a complete graph on which one of the two peers is *idle*: it takes no
-        training steps (`learner.job.lags`). The active peer then uses 0, so that it loses no
-        progress, and the idle peer takes the active peer's model.
+        The exception is a complete graph on which one of the two peers is idle
+        (`learner.job.lags`). The other peer then uses 0, so that it loses no progress, and the idle
+        peer takes the other's model.
         """
         local = self._local
         number = max(1, local.progress.position.round)
@@ -218,7 +208,7 @@ class SlowExchanges:
         """Return the largest weight that this peer gives to the difference from a neighbour's
         model.
 
-        Neighbours of earlier versions announce no speed of their line, and always take the mean of
+        Neighbours of earlier releases announce no speed of their line, and always take the mean of
         the two models.
         """
         # The neighbour's fraction of the pair's records; 1/2 if both count equally. With two open

@@ -1,4 +1,4 @@
-"""The store of a sync job whose messages need no earlier ones. `copies` has the other store."""
+"""Serves a sync job's messages if they need no earlier ones. `copies` serves those that do."""
 
 from __future__ import annotations
 

@@ -1,12 +1,8 @@
-"""Measures how long this peer takes to encode its model for sending, and to average in the models
-that it receives.
+"""Measures how long this peer takes to encode its message, and to mix those that it receives.
 
-There are two kinds of message: whole (uncompressed) models, and compressed changes. Each kind has
-its own `WorkTime`. From these times, `planner` chooses the kind for the next exchange of models.
-That choice is the *plan*.
-
-A plan avoids the kind that is slow, and so never measures it again. A single slow measurement would
-then decide for the rest of the training.
+There is one `WorkTime` for whole messages and one for changes, and the plan chooses between the two
+kinds by their times. It avoids the kind that is slow, and so never measures it again. A single slow
+measurement would then decide for the rest of the run.
 
 Rules kept here:
 - the median of the last exchanges counts;
@@ -46,9 +42,7 @@ class WorkTime:
         self._age = 0
 
     def on_unused(self) -> None:
-        """Count an exchange that used the other kind, and let the times expire if they
-        are too old.
-        """
+        """Count an exchange that used the other kind, and let old times expire."""
         self._age += 1
         if self._times_s and self._age >= self._lifetime:
             self._times_s.clear()
