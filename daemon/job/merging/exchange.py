@@ -1,17 +1,8 @@
-"""Transfers the models in each step of the merge, which gives all peers one model after the last
-round (`merge`). Two partners fetch each other's models, unless these are equal. To find that out,
-they first send a *sketch*: a few numbers that are computed from the model.
+"""Transfers the models in each step of the merge, unless the partners have equal ones.
 
-Terms:
-- the *view* (`local.view`) has what the neighbours have reported. `view.merging(peer)` is a
-  neighbour's newest offer, or None if it has made none;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
-- a *step* of the merge is one exchange of models with the *partners* that a graph assigns for it;
-- a *digest* is a hash of a model's exact bits.
-
-A step between the partners A and B: each sends its *offer* (`MergeStep`: the step's number, and the
-sketch and digest of its model). If the models differ, each fetches the other's model, and confirms
-that with the note `Fetched`.
+In a step, each partner sends its *offer*: the note `MergeStep`, with the step's number and the
+sketch and digest of its model. If the models differ, each fetches the other's model, and confirms
+that with the note `Fetched`. `view.merging(peer)` is a neighbour's newest offer, or None.
 
 Rules kept here:
 - a peer goes on to its next step when it is done with all partners of the current step: each
@@ -97,9 +88,9 @@ class MergeExchange:
         fragments: int,
         has_merged: Callable[[str], bool],
     ) -> None:
-        """Two models count as equal if their sketches differ by less than `equal`. A model has
-        `fragments` parts, and each step exchanges one part. `has_merged(peer)` returns whether a
-        peer has its final model.
+        """Two models count as equal if their sketches differ by less than `equal`. Each step
+        exchanges one of a model's `fragments`. `has_merged(peer)` returns whether a peer has its
+        final model.
         """
         self._has_merged = has_merged
         self._fragments = fragments
@@ -162,7 +153,7 @@ class MergeExchange:
             self._send_note(peer, Fetched(self._run, step))
 
     def on_lost(self, peer: str) -> None:
-        """Forget a neighbour that is gone, or whose training process has restarted."""
+        """Forget a neighbour that is gone, or whose learner has restarted."""
         self._partners.pop(peer, None)
 
     on_restarted = on_lost
@@ -316,7 +307,7 @@ class MergeExchange:
         # The steps go through the fragments in a cycle. So two steps have the same fragment only if
         # their distance is a multiple of the number of fragments.
         if (offered.step - own_offer.step) % self._fragments:
-            return False  # these are different parts of the models
+            return False
         pairs = zip(offered.sketch, own_offer.sketch, strict=True)
         return max(abs(value - own_value) for value, own_value in pairs) < self._equal
 

@@ -1,33 +1,23 @@
-"""Runs the merge at one peer. The merge follows the last round, and gives all peers the same model
-(`learner.job.merging`).
+"""Runs the steps of the merge at one peer, until all peers have the same model.
 
-Theory of operation. The merge runs in *steps*. In each step, a peer averages its model with one
-partner. The partners follow from a sequence of graphs, which repeats after its *period*. The
-sequence is built so that one period gives all peers the exact average.
+Theory of operation (see also `learner.job.merging`). In each step, a peer averages its model with
+one partner. The partners follow from a sequence of graphs, which is built so that one period gives
+all peers the exact average. For example, step 1 averages the pairs A-B and C-D, and step 2 the
+pairs A-C and B-D. Now each model is (A + B + C + D) / 4. With `gossip.fragments`, each step sends
+one fragment, which makes a period that many times longer.
 
 After the first period, the models differ only by rounding. In the next period, the model with the
-lowest *digest* (the hash of its bits) spreads to all peers. A last period only compares digests and
-*sketches* (a few numbers computed from a model). A lost exchange, or a peer that has left, shows
-there as a difference, and the period is repeated. A peer that comes too late takes the model of the
-peers that have finished.
-
-After the steps, `OneModel.settle` checks the result: each peer posts the hash of its model to all
-members. If the hashes differ, the peers take the model whose holders have trained the most rounds.
+lowest digest spreads to all peers. A last period only compares digests and sketches. A lost
+exchange, or a peer that has left, shows there as a difference, and the period is repeated. A peer
+that comes too late takes the model of the peers that have finished. After the steps,
+`OneModel.settle` checks the result.
 
 If the job weights peers by their numbers of training records, each model travels with a weight, its
 *mass*, which begins as that number. A step averages the models in proportion to their masses, and
 averages the masses too. So the result is the weighted average (`learner.job.sizes`).
 
-With a Byzantine-robust rule, the average is not *exact*. Such a rule needs several partners at
-once, so the peers only mix over the job's normal graph, for a fixed number of steps.
-
-Example with the peers A, B, C and D, and a period of two steps. Step 1 averages the pairs A-B and
-C-D. Step 2 averages the pairs A-C and B-D. Now each model is (A + B + C + D) / 4.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment.
-  So does each step, which makes a period that many times longer.
+With a robust rule, the average is not exact. Such a rule needs several partners at once, so the
+peers only mix over the job's normal graph, for a fixed number of steps.
 """
 
 from __future__ import annotations

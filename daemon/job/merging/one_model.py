@@ -1,18 +1,9 @@
-"""Checks that all members have exactly the same model after the *merge* (the averaging that follows
-the last round), and repairs this peer's model if they do not.
-
-If members have different models, one model *prevails*: the model whose holders have together
-trained the most rounds. A *donor* is a neighbour that can give that model.
+"""Checks that all members have exactly the same model after the merge, and repairs this peer's.
 
 A crash, a stall or a cut network can split the merge, and a peer can miss it. So each peer posts
 the hash of its model (`daemon.job.posting.final_models`), and waits for those of the others. If
-another model prevails, the peer takes that model from a neighbour.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- the *tally* is this peer's count of how much it has trained in a run.
+they differ, one model *prevails*: the one whose holders have together trained the most rounds. A
+peer with another model takes that one from a donor.
 """
 
 from __future__ import annotations
@@ -64,7 +55,7 @@ class OneModel:
     async def post(self) -> ModelHashed:
         """Tell the others that the learner's model is final. Raises LearnerFailed, LearnerDied."""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
-        tally = self._local.contribution.tally
+        tally = self._local.contribution.tally  # how much this peer has trained in the run
         # The rounds are this peer's vote for its model. A model that the owner has imported
         # (`is_replaced`) has none. `unmixed_rounds` are those that it exchanged with no partner.
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
