@@ -1,3 +1,10 @@
-"""Evaluates the model and watches the results of the training rounds, in order to warn about
-problems, keep the best model, and decide when to stop.
+"""Evaluates the model and watches the rounds: it warns, keeps the best model and decides to stop.
+
+A *monitor* sees each round's result, and watches for one thing. Start reading at `monitor`, which
+has their interface, and at `monitors`, which runs them.
+
+A model looks too good on the records that chose it as the best. So the held-out records are split
+where possible: one half *chooses* the model, and the other half *reports* its metrics
+(`learner.metadata.model_figures`). The constants OTHER and SAME say whether a model is chosen on
+other records than those that report, or on the same ones.
 """

@@ -1,8 +1,7 @@
 """Records which training members are away, and since when. The list survives restarts.
 
 The member table drops a dead member after a day. This list keeps longer absences, so that they can
-be shown to the user. It is saved in the daemon's database (the *store*). `local` is the state that
-the tasks of one job share.
+be shown to the owner.
 """
 
 from __future__ import annotations

@@ -3,10 +3,8 @@
 Training can make a model worse, for example if another owner's labels are wrong. The best model is
 saved next to the checkpoints, in the format of `gossipctl model export`.
 
-A model looks too good on the records that chose it. So `chosen_on` says which records those were:
-- OTHER: one half of the held-out records, while the reported metrics come from the other half;
-- SAME: the records of the reported metrics. That is unavoidable if a *script*, a user's own
-  training program, computes the metric. Earlier releases always chose in this way.
+Its `chosen_on` is OTHER where possible. SAME is unavoidable if a script computes the metric, and
+earlier releases always chose in this way.
 
 Rules kept here:
 - if there are too few held-out records to split, no best model is chosen (`Choice`);
@@ -35,7 +33,7 @@ from learner.metadata.model_figures import SAME, Figures, model_figures
 from learner.protocol.messages import Evaluated, Export, Exported
 
 FILE = "best.safetensors"
-STORED = "best_model"  # the key of its metrics in the daemon's database
+STORED = "best_model"  # the key of its metrics in the store
 SET_ASIDE = "best-on-earlier-data.safetensors"
 # Writing the file takes at most this fraction of the time, so a large model may miss a better
 # round.
@@ -96,7 +94,7 @@ class BestModel:
             self._remember(result, written.figures, score=score, chosen_on=chosen_on)
 
     async def _write_file(self, chosen_on: str) -> Exported | None:
-        """Let the learner, the process that holds the model, export it. None if that fails."""
+        """Let the learner export its model. Returns None if that fails."""
         began = trio.current_time()
         unfinished_file = self._path.with_suffix(".part")
         try:

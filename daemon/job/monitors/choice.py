@@ -1,14 +1,4 @@
-"""Scores a round's model by the metric that the job names in `training.best_by`. The scores are
-used to choose the best model of a training run, and for early stopping (`training.patience`).
-
-Choosing and reporting on the same records would make the result look too good. So the *held-out*
-(evaluation) records are split where possible: one half *chooses* the model, and the other half
-reports its metrics (`learner.metadata.model_figures`).
-
-The constants OTHER and SAME say on which records a model is chosen: on *other* records than those
-that report its metrics, or on the *same* ones. A *script* is a user's own training program. This
-module does no I/O.
-"""
+"""Scores a round's model by `training.best_by`, for the best model and for early stopping."""
 
 from __future__ import annotations
 

@@ -1,17 +1,10 @@
-"""Detects a collapse: the model suddenly loses much of what it has learnt. A *drop* is such a
-change for the worse in one metric, so a loss that rises is a drop too.
+"""Detects a collapse: the model suddenly loses much of what it has learnt.
 
 The module `decline` finds slow declines, and needs many evaluations for that. Here each metric is
-compared with the median of its recent values. A drop must be large, far beyond the metric's own
-noise, and more than a single bad round. It lasts until the metric has recovered.
-
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- *held-out* records are used for evaluation, and not for training;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *score* is a metric for which larger values are better, such as the accuracy;
-- a metric's *level* is the median of its recent values;
-- a drop's *limit* is the value that the metric must reach again to count as recovered.
+compared with its *level*, the median of its recent values. A *drop* is a change for the worse: a
+fall of a *score* such as the accuracy, or a rise of a loss. It must be large, far beyond the
+metric's own noise, and more than a single bad round. It lasts until the metric is back at a
+*limit*.
 
 Example: the accuracy has a level of 0.90. A value below 0.60 (a third less) is a *suspected* drop.
 If no good value follows within MIN_ROUNDS, the drop is confirmed and reported. Its limit is 0.75.
@@ -282,8 +275,7 @@ class Collapse:
                 series.explained_values = AFTER_ABSENCE if is_back else RECENT
         self._partners.append(partners)
         self._last_round = result.round
-        # The held-out records have two halves: one for choosing the best model, and one for the
-        # reported figures. Keep the last known count if this round has no evaluation.
+        # Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
         # Only gossipd's own evaluation sets `result.scores`, so this one is a script's. Its metrics

@@ -1,13 +1,10 @@
-"""Checks whether the model beats the *constant answer*: a baseline that ignores the inputs, such as
-always predicting the most frequent class (`learner.metadata.constant_answer`).
+"""Checks whether the model beats the constant answer (`learner.metadata.constant_answer`).
 
-A healthy model starts behind the baseline. So the check has three steps:
+A healthy model starts behind that baseline. So the check has three stages:
 - until the model is ahead, its `standing` is "not yet", and the status does not say that training
   goes well;
-- once the model has had enough time and is still not ahead, the user is warned;
+- once the model has had enough time and is still not ahead, the owner is warned;
 - at the end of training, the last evaluation decides.
-
-This is one of the *monitors*, which see the result of each round (`monitors`). It does no I/O.
 """
 
 from __future__ import annotations
@@ -34,12 +31,12 @@ LOSSES = 5  # the number of recent rounds whose training losses are averaged
 
 
 class ConstantAnswer:
-    """Watches the evaluations of one training run.
+    """Watches the evaluations of one run.
 
     - `standing`: how the model compares with the constant answer: "ahead" or "not yet", and once
       its time is up, "behind" or "unclear". It is '' without held-out data.
     - `shortfall`: the cause and a remedy if the model is not ahead in time; otherwise empty.
-    - `is_harmed`: whether dead units, or the averaging with other peers, explain the shortfall.
+    - `is_harmed`: whether dead units, or the mixing, explain the shortfall.
     - `scores`: the results of the last evaluation.
     """
 
@@ -47,13 +44,13 @@ class ConstantAnswer:
         self.standing: Standing = "not yet" if has_held_out else ""
         self.shortfall = NO_MESSAGE
         self.is_harmed = False
-        self.scores: Scores | None = None  # of the last evaluation
+        self.scores: Scores | None = None
         self._job = job
         training = job.training
         self._due_round = min(training.rounds / 2, STEPS / max(1, training.local_steps))
         self._times_behind = 0  # successive evaluations in which the model was not ahead
         self._losses: deque[float] = deque(maxlen=LOSSES)
-        # How much accuracy the averaging with other peers has cost in each of the last evaluations.
+        # How much accuracy the mixing has cost in each of the last evaluations.
         self._mixing_costs: deque[float] = deque(maxlen=SUCCESSIVE)
 
     def add(self, result: RoundResult) -> Verdict:
@@ -74,9 +71,7 @@ class ConstantAnswer:
         return self._judge(scores, is_due=has_had_time and self._times_behind >= SUCCESSIVE)
 
     def end(self, last: Scores | None) -> Verdict:
-        """Judge the final model by its scores `last`, or by the last evaluation if `last`
-        is None.
-        """
+        """Judge the final model by its scores `last`, or without them by the last evaluation."""
         scores = last or self.scores
         return Verdict() if scores is None else self._judge(scores, is_due=True)
 

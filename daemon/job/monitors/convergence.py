@@ -1,9 +1,4 @@
-"""Detects that training has converged: this peer's model hardly changes in a round, and the
-neighbours' models are nearly equal to it.
-
-This is one of the *monitors*, which see the result of each round (`monitors`). The thresholds are
-the job's settings `training.converged_…`.
-"""
+"""Detects convergence: the model hardly changes in a round, and nearly equals its partners'."""
 
 from __future__ import annotations
 
@@ -16,8 +11,8 @@ from learner.job.settings import Training
 
 
 class Convergence:
-    """Counts the successive rounds that meet the job's thresholds, since the training process
-    started.
+    """Counts the successive rounds that meet the thresholds `training.converged_…`, since the
+    learner started.
     """
 
     def __init__(self, settings: Training, report: Callable[[str, dict[str, Any]], None]) -> None:

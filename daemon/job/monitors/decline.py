@@ -1,14 +1,12 @@
-"""Warns the user if the model slowly gets worse on the held-out (evaluation) records. This is one
-of the *monitors*, which see the result of each round (`monitors`). It does no I/O.
+"""Warns the owner if the model slowly gets worse on the held-out records.
 
 A single evaluation says little. So the means of WINDOW successive evaluations are compared, and a
 drop counts only if it is larger than chance. What the last rounds are compared with depends on
 `chosen_on`:
-- OTHER: the best rounds are *chosen* on one half of the records. They are compared with the last
-  rounds on the other half, which *reports*;
-- SAME: the records cannot be split, so all of them both choose and report;
-- NOT_CHOSEN: there are too few records to choose. The last rounds are compared with the mean of all
-  earlier rounds.
+- OTHER: the rounds that were best on the half that chooses. The comparison uses the half that
+  reports;
+- SAME: the rounds that were best on all records, because these cannot be split;
+- NOT_CHOSEN: the mean of all earlier rounds, because there are too few records to choose.
 """
 
 from __future__ import annotations
@@ -63,7 +61,7 @@ class Decline:
         """Check a round's evaluation. The verdict has a warning while the last evaluations are
         worse than earlier evaluations.
         """
-        # For a user's script that returns only numbers, this is the only count of records.
+        # For a script that returns only numbers, this is the only count of records.
         if result.evaluation is not None:
             self._samples = max(self._samples, result.evaluation.counted)
         reporting = result.reporting or {
@@ -118,7 +116,7 @@ class Decline:
                 f"the last models' mean loss on {records} has risen to {-now:.3g}", earlier_text
             )
         midpoint = (before + now) / 2
-        # All records of one person form a group, and count as one observation.
+        # A group of records counts as one observation.
         count = reporting.get("groups") or self._samples
         # The standard error of a proportion.
         standard_error = math.sqrt(max(0.0, midpoint * (1 - midpoint)) / max(1, count))

@@ -1,12 +1,10 @@
-"""Ends a job before its last round when no peer's model gets better (early stopping, with
-`training.patience`).
+"""Ends a run early when no peer's model gets better (early stopping, `training.patience`).
 
 Theory of operation. Each peer watches the metric `training.best_by`, usually the loss, on the half
-of its held-out (evaluation) records that is used to choose models (`choice`). When the best value
-is `patience` rounds old, the peer proposes a last round to all others: a few rounds later, so that
-the proposal arrives in time. When every training peer has made a proposal, the latest of the
-proposed rounds becomes the last round for all. Proposals travel as *notices*, which are signed
-messages to all members.
+of its held-out records that chooses. When the best value is `patience` rounds old, the peer
+proposes a last round in a notice: a few rounds later, so that the notice arrives in time. When
+every training peer has made a proposal, the latest of the proposed rounds becomes the last round
+for all.
 
 Rules kept here:
 - a peer whose model improves again withdraws its proposal, unless the last round is decided;
@@ -86,8 +84,8 @@ class Patience:
         elif number - self._best_round >= self._patience_rounds and not has_proposed:
             pace_s = self._progress.results.pace_s  # the duration of a round; 0 while unknown
             spread_rounds = math.ceil(NOTICE_SPREAD_S / pace_s) if pace_s else 0
-            # On slow connections, one exchange of models can span several rounds. Such spans are
-            # fixed up to two exchanges in advance, so leave room for two of them.
+            # A plan fixes the spans of its turns up to two exchanges in advance, so leave room for
+            # two turns.
             planned_rounds = 2 * (result.span - 1)
             self._propose(number + max(MIN_ROUNDS, spread_rounds) + planned_rounds)
         return Verdict()
@@ -108,7 +106,7 @@ class Patience:
             return "too few records are held out to choose"
         if choosing.get(self._choice.name, 0.0) is None:
             return f"the records that choose have no {self._choice.name}"
-        # The number of persons behind the metric: all records of one person form a group.
+        # The groups of records behind the metric, one for each person.
         groups = int(choosing["groups"] or 0)
         return str(why_withheld(self._choice.name, self._local.min_records, groups))
 

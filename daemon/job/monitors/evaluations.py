@@ -1,5 +1,4 @@
-"""Decides in which rounds of training the model is evaluated: every `evaluate_every` rounds if the
-job says so, and otherwise as often as a time budget allows.
+"""Decides in which rounds the model is evaluated: by `evaluate_every`, or by a time budget.
 
 Evaluating a CNN on 10,000 images takes several times as long as one round of training. Training
 does not use the results, so by default evaluation takes at most 5 % of the time.
@@ -12,10 +11,10 @@ from learner.job.settings import Training
 
 # The maximum fraction of the training time that evaluation takes.
 SHARE = 0.05
-# The cost of evaluating a sample relative to training on it. Training takes a forward pass and a
+# The cost of evaluating a record relative to training on it. Training takes a forward pass and a
 # backward pass that is twice as long; evaluation takes two forward passes, before and after mixing.
 PASSES = 2 / 3
-# The assumed number of training samples per held-out sample, as with the default data.holdout. It
+# The assumed number of training records per held-out record, as with the default data.holdout. It
 # is used only to estimate the size of a batch.
 TRAINED_PER_HELD_OUT = 4
 WITH_COMPARISONS = 4  # the calls of a script's `evaluate`: before and after mixing, two to judge
@@ -23,12 +22,10 @@ MAX_PLAIN = 10  # evaluations in a row without them, so that a harmful partner i
 
 
 class Evaluations:
-    """The schedule of the evaluations in one training run. Times are in seconds. This class does no
-    I/O.
-    """
+    """The schedule of the evaluations in one run, without I/O. Times are in seconds."""
 
     def __init__(self, settings: Training, held_out: int, now: float) -> None:
-        """`held_out` is the number of samples to evaluate on."""
+        """`held_out` is the number of records to evaluate on."""
         self._settings = settings
         self._held_out = held_out
         # When the last evaluation ended, and how long the evaluations of one round take.
@@ -42,9 +39,9 @@ class Evaluations:
         evaluation, this is used to estimate its cost.
         """
         if steps and not self._cost_s:
-            # seconds / samples is the time to train on one sample. An evaluation takes PASSES times
-            # that for each held-out sample. The job may choose its batch size from the number of
-            # records, so `round_length` computes it, as if for one site.
+            # seconds / samples is the time to train on one record. An evaluation takes PASSES times
+            # that for each held-out record. The job may choose its batch size from the number of
+            # records, so `round_length` computes it, as if for one peer.
             records = TRAINED_PER_HELD_OUT * self._held_out
             samples = steps * round_length(self._settings, records, 1).batch
             self._cost_s = PASSES * seconds * self._held_out / samples
@@ -55,7 +52,7 @@ class Evaluations:
             return True
         if self._settings.evaluate_every:
             return number % self._settings.evaluate_every == 0
-        # With a SHARE of 5 %, an evaluation of 1 s is due 20 s after the last one.
+        # With a budget of 5 %, an evaluation of 1 s is due 20 s after the last one.
         return now - self._last_s >= (self._cost_s + self._comparisons_s) / SHARE
 
     def affords_comparisons(self, number: int, turn_s: float) -> bool:

@@ -1,16 +1,10 @@
-"""Evaluates a round's model before and after *mixing* (averaging with the neighbours' models), and
-measures whether each neighbour's model helps or harms this peer's model.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- *held-out* records are used for evaluation, and not for training.
+"""Evaluates a round's model before and after the mixing, and finds partners that harm it.
 
 Rules kept here:
-- at each evaluation the effect of one neighbour's model is measured (it is "judged") on this peer's
-  held-out samples (`learner.exchange.influence`). Neighbours take turns. Judging takes only a small
-  fraction of the time, even if the job wants an evaluation after every round;
-- what is found about neighbours is for this peer's owner, and is never sent.
+- each evaluation *judges* one partner: it measures the effect of that partner's model on this
+  peer's held-out records (`learner.exchange.influence`). The partners are judged in order. Judging
+  takes only a small fraction of the time, even if the job wants an evaluation after every round;
+- what is found about partners is for this peer's owner, and is never sent.
 """
 
 from __future__ import annotations
@@ -109,7 +103,7 @@ class Evaluator:
         if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
             comparisons_s += judged.seconds
-            # Pause so long that judging takes at most the fraction SHARE of the time.
+            # Pause so long that judging takes at most the fraction `SHARE` of the time.
             self._next_judging_at = trio.current_time() + judged.seconds / SHARE
             if judged.peer:
                 self._local.influence[judged.peer] = judged

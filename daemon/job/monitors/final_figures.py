@@ -1,6 +1,6 @@
-"""Enters a script's run into the stored table of runs (`run_table`), with the run's final metrics
-(its *figures*). A *script* is a user's own training program, and a *run* is one training by it. A
-run can span several submissions of the job, its *versions*. Its `Outcome` says how it ended.
+"""Enters a script's run into the stored table of runs (`run_table`), with its final figures.
+
+A run has one row, even if it continues over several versions. Its `Outcome` says how it ended.
 
 Rules kept here:
 - the figures are stored without an await, before the script is told that the run has ended. So the
@@ -68,19 +68,17 @@ class FinalFigures:
         # The round in which each of these values was measured.
         self._measured_in: dict[str, int] = {}
         self._was_evaluated = False  # whether any round had an evaluation
-        self._has_trained = False  # whether a round was trained since the training process started
+        self._has_trained = False  # whether a round was trained since the learner started
         self._row: Row | None = None  # the run's row in the table; None until it is entered
 
     def add(self, result: RoundResult) -> Verdict:
-        """Remember a round's metrics. The first newly trained round enters the run into
-        the table.
-        """
+        """Remember a round's metrics. The first newly trained round enters the run in the table."""
         if not is_in_table(self._job):
             return Verdict()
         self._round = result.round
         metrics = newest_metrics(result)
         self._newest |= metrics
-        # The result of the final averaging only repeats the last round's metrics.
+        # The result of the merge only repeats the last round's metrics.
         if result.merged is None:
             self._measured_in |= dict.fromkeys(metrics, result.round)
         self._was_evaluated |= has_evaluation(result)

@@ -1,5 +1,4 @@
-"""Defines the interface of a *monitor*: an object that sees the result of each training round, and
-watches for one thing, such as a collapse of the model.
+"""Defines the interface of a monitor.
 
 To add a monitor, write a class with the method `add`, and add it to the list in
 `daemon.job.monitors.monitors.Monitors`. A `Meter` also sees the phases of a round; it is listed in
@@ -22,14 +21,14 @@ from gossipd.messages import Message
 class Verdict:
     """What a monitor concludes from the rounds so far."""
 
-    # The warnings for the user, by their kind. An empty message ends the warning of that kind. A
+    # The warnings for the owner, by their kind. An empty message ends the warning of that kind. A
     # kind that is left out keeps its current warning.
     warnings: Mapping[str, Message] = field(default_factory=dict)
     stop: bool = False  # True if this peer is to train no further round
 
 
 class Monitor(Protocol):
-    """Watches the rounds of one training run."""
+    """Watches the rounds of one run."""
 
     def add(self, result: RoundResult) -> Verdict:
         """Examine the next round's result.

@@ -1,22 +1,6 @@
-"""Passes each round's result to all monitors of a run, and collects their warnings for the owner. A
-monitor watches for one thing, such as a collapse of the model or a slow connection.
+"""Passes each round's result to all monitors of a run, and collects their warnings for the owner.
 
 A warning stays until its reason ends. It is reported as an event once each time it begins.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- the *constant answer* is a baseline that ignores the inputs: it predicts the class frequencies, or
-  the mean;
-- the *store* is the daemon's database on disk.
-
-A monitor answers each result with a `Verdict`: whether to stop training, and its warnings by kind.
-An empty warning ends that kind. `local` is the state that the job's tasks share; `local.touch()`
-wakes the tasks that wait for a change of it, and `local.remember` writes to the store. A *drop* is
-a sudden change for the worse in one metric.
 """
 
 from __future__ import annotations
@@ -41,15 +25,14 @@ from learner.job.reasons import SLOW_LINE, SLOW_WORK, joined
 from learner.job.settings import Job
 from learner.protocol.messages import Configured, Scores
 
-# The reason code that tells the job's author why this peer is slow, by the kind of this peer's
-# warning.
+# The reason code that tells the leader why this peer is slow, by the kind of this peer's warning.
 SLOW = {LINE: SLOW_LINE, WORK: SLOW_WORK}
 # The store's key for the scores of a script's final model.
 STORED = "last_scores"
 
 
 class Monitors:
-    """Gives each round's result to every monitor, and keeps their warnings in `Progress`."""
+    """The monitors of one run. It keeps their warnings in `Progress`."""
 
     def __init__(
         self,
@@ -163,14 +146,13 @@ class Monitors:
 
     @property
     def is_alone(self) -> bool:
-        """Whether this peer averaged with no other peer in the last rounds, although there are
-        other peers.
-        """
+        """Whether this peer mixed with no other peer in the last rounds, although there are
+        some."""
         return self._pace.is_alone
 
     @property
     def alone_rounds(self) -> int:
-        """In how many of the last rounds this peer averaged with no other peer."""
+        """In how many of the last rounds this peer mixed with no other peer."""
         return self._pace.alone_rounds
 
     @property

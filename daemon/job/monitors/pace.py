@@ -1,21 +1,11 @@
-"""Warns the owner if this peer *mixes* (averages its model) with no other peer, or is slower than
-its neighbours. Each warning has measurements, and says what to do. `Pace` is one of the monitors
-that see each round's result.
+"""Warns the owner if this peer mixes with no other peer, or is slower than its neighbours.
+
+Each warning has measurements and a remedy.
 
 Rules kept here:
 - only successive rounds count, because single rounds are often slow or without partners;
 - a peer is alone only if it has, or had, other peers to mix with: the single peer of a network
   trains without a warning.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *founder* is the member that created the network;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal;
-- an *exchange* is the transfer of models between two peers. Over a slow connection (*line*), it can
-  take several rounds;
-- *local work* is a round's training steps.
 """
 
 from __future__ import annotations
@@ -38,8 +28,8 @@ EXCHANGES = 3
 LATE_ROUNDS = 5
 # The number of stored rounds that are read after a restart.
 REMEMBERED_ROUNDS = 1000
-# The neighbours wait for this peer if they finish their local work earlier by more than this
-# fraction of this peer's local work, and by more than LATE_S.
+# The neighbours wait for this peer if they finish their steps earlier by more than this fraction of
+# this peer's time for its steps, and by more than LATE_S.
 LATE_SHARE = 0.5
 LATE_S = 2.0
 
@@ -56,11 +46,11 @@ class Pace:
 
     job: Job
     message_bytes: int
-    author: str = ""  # the name of the job's author, who can change it; '' for this peer's owner
+    author: str = ""  # the name of the leader, who can change the job; '' if it is this peer
     has_partners: bool = False  # whether the network has, or had in this run, other training peers
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     _late_rounds: int = 0
-    # In a job with rounds of fixed duration: the successive rounds with too few steps to scale the
+    # In a job with rounds by the clock: the successive rounds with too few steps to scale the
     # update up to the common number of steps.
     _capped_rounds: int = 0
     # The number of rounds between the last two rounds that had another peer's model.
@@ -83,12 +73,12 @@ class Pace:
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
             return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
         local_s = result.local_s or 0.0
-        early_s = result.early_s  # how much earlier half of the partners finished their local work
+        early_s = result.early_s  # how much earlier half of the partners finished their steps
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
-        # Local work delays a round by at most its own duration; the connection causes the rest.
+        # Steps delay a round by at most their own duration; the connection causes the rest.
         is_late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
         self._late_rounds = self._late_rounds + 1 if is_late else 0
-        # In rounds of fixed duration, a peer with few steps scales its update up, by at most
+        # In rounds by the clock, a peer with few steps scales its update up, by at most
         # MAX_SCALE. At that limit, its records count less than those of the others.
         is_capped = (result.step_scale or 0.0) >= MAX_SCALE
         self._capped_rounds = self._capped_rounds + 1 if is_capped else 0
@@ -115,8 +105,8 @@ class Pace:
 
     @property
     def _remedy_prefix(self) -> str:
-        """The beginning of a remedy. Only the job's author can change the job, so other owners read
-        that the author is told."""
+        """The beginning of a remedy. Only the leader can change the job, so other owners read that
+        the leader is told."""
         return f"{self.author}, who submitted the job, is told to use" if self.author else "Use"
 
     @property
@@ -131,9 +121,7 @@ class Pace:
 
     @property
     def _obstacle(self) -> str:
-        """The setting that prevents exchanges over several rounds, for jobs that cannot
-        have them.
-        """
+        """The setting that prevents exchanges over several rounds, if the job cannot have them."""
         if self.job.robust.active:
             return "robust rules"
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
@@ -223,7 +211,7 @@ class Pace:
         )
 
     def _steps_reason(self, result: RoundResult) -> Message:
-        """Word the warning that this peer takes too few steps in a round of fixed duration."""
+        """Word the warning that this peer takes too few steps in a round by the clock."""
         problem = Message(
             "records count less than those of others: it manages too few steps in a round"
             f" ({result.steps}) to scale them to the common {result.effective_steps}.",

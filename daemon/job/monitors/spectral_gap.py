@@ -1,9 +1,6 @@
-"""Estimates the spectral gap of the mixing graph, for the metrics of a round. The larger the gap,
-the fewer rounds the peers' models need to approach their average.
+"""Estimates the spectral gap of the mixing graph, for the metrics of a round.
 
-The *mixing graph* says which peers average their models in a round. It can change from round to
-round, and repeats after its *period*. The *learners* are the members that train, and a *row* is one
-learner's row of the mixing matrix.
+The larger the gap, the fewer rounds the peers' models need to approach their average.
 """
 
 from __future__ import annotations

@@ -1,18 +1,9 @@
-"""Updates the metrics that a job's status shows: the metrics of the newest round, and the metrics
-(*figures*) of the last model.
+"""Updates what a job's status shows: the newest round's metrics, and those of the last model.
 
 While rounds go on, the status has the newest evaluation and names its round. When the model stands
 still (a pause, a wait, the end, an import), the metrics belong to exactly the weights that
 `gossipctl model export` writes, or no metrics are shown. After a stop, they are the metrics of the
 checkpoint.
-
-Terms:
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- *held-out* records are used for evaluation, and not for training.
 """
 
 from __future__ import annotations
@@ -57,7 +48,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     partners_s = 0.0
-    # `merged` is set only in the result of the merge, which is not a round.
+    # The merge has a result too, but is not a round.
     if not result.is_merge:
         wait_s = result.wait_s or 0.0
         # With overlap, this peer trains during a part of the wait, so that part is not lost.
@@ -68,8 +59,8 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         )
     is_idle = progress.ending.has_script_ended and not result.steps_s
     progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
-    # Step 3: the moving average of the time per round, which begins with its first value. On slow
-    # connections, one result can cover several rounds (`span`).
+    # Step 3: the moving average of the time per round, which begins with its first value. With a
+    # plan, one result can cover several rounds (`span`).
     pace_s = round_s / (1 if result.is_merge else result.span)
     results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 

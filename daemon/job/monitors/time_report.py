@@ -1,15 +1,7 @@
 """Describes in words how a run's time is spent, what its bottleneck is, and what would help.
 
-`daemon.job.state.time_use` has the measurements. The job's status, the progress display of `gossipd
-run` and the closing lines in a training script's terminal all take their texts from here.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- a *line* is a peer's connection to the internet.
+`daemon.job.state.time_use` has the measurements. The job's status, the progress display of
+`gossipd run` and the closing lines in a script's terminal all take their texts from here.
 """
 
 from __future__ import annotations
@@ -34,9 +26,7 @@ SLOWER = 2
 
 
 def shorter_waits(job: Job) -> str:
-    """Return the change of the job's settings that would let fast peers wait less for
-    slow peers.
-    """
+    """Return the change of the job's settings that would let fast peers wait less for slow ones."""
     # Rounds already have a fixed duration, so a single step must take longer than a round.
     if job.training.round_s:
         return "a longer training.round_s"
@@ -48,7 +38,7 @@ def shorter_waits(job: Job) -> str:
 
 
 class TimeReport:
-    """Describes the current run of a job. `has_plan` is true if the job has a plan."""
+    """Describes the current run of a job."""
 
     def __init__(self, local: LocalPeer, job: Job, *, has_plan: bool) -> None:
         self._local = local
@@ -103,9 +93,7 @@ class TimeReport:
         return lines
 
     def _limit_and_remedy(self, limit: Limit | None) -> tuple[str, str]:
-        """Return the bottleneck in words, and advice against it. Both are '' without a
-        bottleneck.
-        """
+        """Return the bottleneck in words, and a remedy. Both are '' without a bottleneck."""
         local = self._local
         match limit:
             case None:

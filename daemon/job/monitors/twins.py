@@ -1,8 +1,7 @@
-"""Detects neighbours that by mistake do exactly the same training as this peer: same data, same
-seed, same order. Such a neighbour is called a *twin*.
+"""Detects *twins*: neighbours that by mistake train with this peer's data, seed and order.
 
-A twin's weights after local training are equal to this peer's, before they are averaged. The second
-peer then adds nothing, while both users believe that they train together.
+A twin's weights after its steps are equal to this peer's, before they are mixed. The second peer
+then adds nothing, while both owners believe that they train together.
 """
 
 from __future__ import annotations
