@@ -1,13 +1,10 @@
-"""Decides when a run saves a checkpoint: every `checkpoint_every` rounds, and during long rounds
-once a minute. Costly saves are further apart, unless the job has changed that setting.
+"""Decides when a run saves a checkpoint.
 
-If the disk is full, the checkpoint is skipped and training continues. A training script does not
-wait for its checkpoints: they are written while it does the steps of the next round.
+It saves every `checkpoint_every` rounds, and during long rounds once a minute. Costly saves are
+further apart, unless the job has changed that setting.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon.
+If the disk is full, the checkpoint is skipped and training continues. A script does not wait for
+its checkpoints: they are written while it takes the steps of the next round.
 """
 
 from __future__ import annotations
@@ -79,7 +76,7 @@ class Checkpoints:
         """Save the learner's state, with the model's metrics if they are known. If `evaluates` is
         true, missing metrics are computed. A failure is reported, and training continues.
 
-        Before the first round, a training script's model is not saved: the user may still replace
+        Before the first round, a training script's model is not saved: the owner may still replace
         the script by another script.
         """
         progress = self._local.progress

@@ -1,21 +1,7 @@
 """Keeps the number of rounds that a run has completed. No other module writes that number.
 
-A round normally *counts*: it advances the number. If this peer is cut off from its partners, the
-round has to be repeated instead (`daemon.job.state.network_splits` has the rules). A peer that was
-away jumps to the round of the others, which are then called its *leaders*. A model can also have
-*earlier* rounds, in which previous runs have trained it.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *exchange* sends and receives the models. It is `lockstep` if neighbours wait for each other
-  in each round; otherwise the mode is *async*. It `is_all_or_nothing` if all peers hold an
-  identical model, as with secure aggregation. Its `lead` is how many rounds a partner may be ahead
-  or behind;
-- `had_partners` means something else: that this peer has trained this run together with others;
-- the `view` has the states that the neighbours have reported.
+The number advances with each round that counts, and jumps if this peer was away and has peers to
+follow. `daemon.job.state.network_splits` has the rules for a peer that is cut off.
 """
 
 from __future__ import annotations
@@ -60,8 +46,9 @@ class RoundCounter:
             rounds=self._rounds,
         )
         position.had_partners = had_partners
-        # How often the current round has been repeated without partners. With a joint model, the
-        # history has a round twice only after a return to a checkpoint, so these are not repeats.
+        # How often the current round has been repeated without partners. If the exchange is all or
+        # nothing, the history has a round twice only after a return to a checkpoint. That is no
+        # repeat.
         self.repeats = 0 if exchange.is_all_or_nothing else repeats(history)
 
     @staticmethod
@@ -108,8 +95,8 @@ class RoundCounter:
         )
 
     def counts(self, partners: Sequence[str]) -> bool:
-        """Whether the current round counts. If there are leaders, this peer jumps to their round
-        instead."""
+        """Whether the current round counts. If there are peers to follow, this peer jumps to their
+        round instead."""
         own_state = self._local.train_state()
         view = self._local.view
         # A round counts if it has partners, or if this peer has never trained with others.
@@ -130,7 +117,7 @@ class RoundCounter:
         if counts:
             self._position.round = number
             self.repeats = 0
-        # With a joint model, such a round is discarded, and has trained nothing.
+        # If the exchange is all or nothing, such a round is discarded, and has trained nothing.
         elif not self._exchange.is_all_or_nothing:
             self.repeats += 1
 
@@ -147,10 +134,10 @@ class RoundCounter:
         """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
         view = self._local.view
         self.jump_to(max(at_least, view.round_of(followed)))
-        # This peer belongs to the leader's group now, so it takes over that group's size
-        # (`company`). With its earlier group size, it could jump back and forth for ever.
+        # This peer is on that neighbour's side of a network split now, so it takes over that side's
+        # size (`company`). With its earlier size, it could jump back and forth for ever.
         if (state := view.state(followed)) is not None and state.company:
-            # A group cannot be larger than the member table, which includes members that have gone.
+            # A side cannot be larger than the member table, which includes members that have gone.
             member_count = len(self._local.overlay.members.members())
             self._position.group_size = min(state.company, member_count)
         return self._position.round
@@ -162,7 +149,8 @@ class RoundCounter:
         self._position.earlier = earlier
 
     def update_group_size(self, partners: Sequence[str], round_s: float) -> None:
-        """Update the mean size of this peer's group, and record that it has trained with others."""
+        """Update the mean number of peers that train together with this one, and record if it has
+        had partners in this run."""
         local = self._local
         position = self._position
         position.group_size = size_after(position.group_size, local.trainers.count(), round_s)

@@ -1,11 +1,7 @@
-"""Lets the first round wait until this peer knows how many records the other sites have.
+"""Lets the first round wait until this peer knows how many records the other members have.
 
-Some jobs weight each site's model by its number of training records (its *size*). Each site
-announces its size in a *notice*, a signed message to all members (`posting.sizes`), and all peers
-should begin with the same numbers.
-
-A *site* is a member that trains. A *script* is a user's own training program, which has to tell
-gossipd its number of records.
+Some jobs weight each member's model by its number of training records, its *size*. Each member
+announces its size in a notice (`posting.sizes`), and all should begin with the same numbers.
 """
 
 from __future__ import annotations
@@ -19,8 +15,8 @@ from learner.job.settings import Job
 from learner.job.sizes import are_announced, weighs_records
 
 # How long the first round waits for missing sizes. NOTICE_SPREAD_S is the time that a notice needs
-# to pass through the network. NEEDED_S applies while fewer sites than `training.min_peers` have
-# announced a size, because sites may still be reading their data. A site that is later counts from
+# to pass through the network. NEEDED_S applies while fewer members than `training.min_peers` have
+# announced a size, because they may still be reading their data. A member that is later counts from
 # the round after its notice.
 NOTICE_SPREAD_S = 3.0
 NEEDED_S = 30.0
@@ -37,13 +33,13 @@ class KnownSizes:
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
-        # True until the first round has waited, and only if the job's sites share their sizes.
+        # True until the first round has waited, and only if the job's members share their sizes.
         self._must_wait = are_announced(job)
 
     async def before_round(self, work: Work) -> None:
         """Before the first round, wait for the sizes of the members that are about to train.
 
-        In every round, warn the user if the job needs a size, and this peer's script has not given
+        In every round, warn the owner if the job needs a size, and this peer's script has not given
         its size.
         """
         local = self._local

@@ -1,11 +1,4 @@
-"""Selects the class that exchanges models for a job.
-
-An *exchange* is the part of a training round that sends and receives models
-(`daemon.job.exchange.interface`). There are three kinds:
-- sync gossip, in which each round waits for the neighbours' models;
-- async gossip, in which no peer waits;
-- secure aggregation, in which peers learn only the sum of their updates.
-"""
+"""Selects a job's exchange: sync gossip, async gossip or secure aggregation."""
 
 from __future__ import annotations
 

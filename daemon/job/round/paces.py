@@ -1,15 +1,8 @@
-"""Shares the sites' paces in a job whose rounds have a fixed duration (`training.round_s`).
+"""Shares the members' paces in a job with rounds by the clock.
 
-A site's *pace* is the number of steps that it takes in a round. Each site announces it in a notice.
+A member's *pace* is the number of steps that it takes in a round, and is announced in a notice.
 From all paces, each peer computes the *effective steps*: the common number of steps to which the
-sites scale their updates (`learner.job.pace`).
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *site* is a member that trains.
+members scale their updates (`learner.job.pace`).
 
 Rules kept here:
 - blocked and revoked members do not count, nor does a notice with an invalid pace;
@@ -30,7 +23,7 @@ from learner.job.sizes import weighs_records
 
 
 class Paces:
-    """Announces this site's pace, and reads the paces of all sites, in one run."""
+    """Announces this peer's pace, and reads the paces of all members, in one run."""
 
     def __init__(self, local: LocalPeer, notices: Notices, job: Job, run: str) -> None:
         self._local = local
@@ -48,7 +41,7 @@ class Paces:
         job = self._job
         sizes = self._local.sizes
         weighs = weighs_records(self._job)
-        # Each site's steps in this round, with the site's weight.
+        # Each member's steps in this round, with the member's weight.
         paces = [
             (pace.at(number, job.training.round_s), sizes.of(peer) if weighs else 1)
             for peer, pace in self._notices.read(PACE, self._run).items()
@@ -56,7 +49,7 @@ class Paces:
         return effective_steps(paces, momentum=job.restarted_momentum, is_robust=job.robust.active)
 
     def announce(self, number: int, steps: int) -> None:
-        """Record that this site took `steps` in round `number`, and publish its pace if that is
+        """Record that this peer took `steps` in round `number`, and publish its pace if that is
         due."""
         if self._own is None or not steps:
             return

@@ -1,32 +1,19 @@
-"""Runs one round of training: local training steps, the *exchange* of models with the neighbours,
-*mixing* (averaging) these models, and evaluation. `daemon.job.training.loop` calls it for each
-round.
+"""Runs one round: the local steps, the exchange, the mixing and the evaluation.
 
-The exchange owns the steps between training and mixing (`daemon.job.exchange.interface`). The
-unmixed model is evaluated meanwhile, so the neighbours do not wait for that. With
-`training.delay`, the first steps of the next round follow, and the mixing waits for them.
-
-Terms:
-- a *message* is the model or update that a peer sends in a round. The learner returns it as bytes,
-  which the code calls `vectors`;
-- a round *counts* if it advances the round's number. A peer that is *cut off* from its partners
-  repeats the round instead (`RoundCounter.counts` has the exceptions);
-- an exchange is in *lockstep* (a sync job) if neighbours wait for each other in each round. In an
-  async job they do not, and a peer makes its message after the mixing;
-- an exchange is *joint* if all members have one model, as with secure aggregation. There, a round
-  that does not count is *discarded*: its training is undone, and it has no result;
-- a round *rests* if it only mixes, without training, as when the privacy budget is used up;
-- a peer is *spent* if it will add no more updates: its script has ended, or its budget is used up.
-
-The *learner* is the child process that holds the model. A *turn* is the local training between two
-exchanges. With a *plan* for slow connections, one turn can span several rounds.
-
-The data of a round flow as follows:
-1. The learner trains on the command `RunLocal`, and replies with `LocalDone` and its message.
-2. The exchange gets the message in a `Trained`. It collects the partners' messages and their mixing
-   weights in a `Gathered`, and passes that to this module's callback `mix`.
+`daemon.job.training.loop` calls it for each round. The data flow as follows:
+1. The learner trains on the command `RunLocal`, and replies with `LocalDone` and its message. In an
+   async job, it makes the message only after the mixing.
+2. The exchange (`daemon.job.exchange.interface`) gets the message in a `Trained`. It collects the
+   partners' messages and their mixing weights in a `Gathered`, and passes that to this module's
+   callback `mix`.
 3. The learner averages the messages on the command `Mix`, and replies with `Mixed`.
 4. `Averaged` holds the `Gathered` and the `Mixed`, whose metrics go into the `RoundResult`.
+
+The unmixed model is evaluated during step 2, so the neighbours do not wait for that. With
+`training.delay`, the first steps of the next round follow, and the mixing waits for them.
+
+If the exchange is all or nothing, a round that does not count is discarded: its training is undone,
+and it has no result.
 """
 
 from __future__ import annotations
@@ -75,9 +62,8 @@ class Rounds:
         meters: Sequence[Meter],
         lies: bool,
     ) -> None:
-        """`work` sends the commands to the learner, and `counter` keeps the round's number.
-        `ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if this
-        peer sends forged models, for tests of robustness.
+        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if
+        this peer sends forged models, for tests of robustness.
         """
         local = setup.local
         job = setup.job
@@ -91,12 +77,12 @@ class Rounds:
         # The same exchange again if it runs exchanges in the background, over several rounds.
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
         self._ledger = ledger
-        self._paces = paces  # how many steps each site takes in rounds of a fixed duration
+        self._paces = paces  # how many steps each member takes in rounds by the clock
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
         self._meters = meters
         self._evaluator = Evaluator(local, setup.learner, job, configured)
-        self._sizes = KnownSizes(local, job)  # the sites' numbers of training records
+        self._sizes = KnownSizes(local, job)  # the members' numbers of training records
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
         self._bytes_before_discarded: tuple[int, int] | None = None
@@ -174,13 +160,14 @@ class Rounds:
             rests=rests,
             records=local.sizes.total,
             sites=len(local.sizes.counted),
-            # With `training.round_s`, sites take unequal steps, and scale their updates to this
+            # With `training.round_s`, members take unequal steps, and scale their updates to this
             # number.
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
         )
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
+        # A peer is spent if its script has ended, or its privacy budget is used up.
         if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
@@ -367,10 +354,10 @@ class Rounds:
 def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, Mapping[str, float]]:
     """Return this peer's own mixing weight and its partners' weights, as the learner has used them.
 
-    A Byzantine-robust rule, or an algorithm that weights by age or by loss, may have changed the
+    A robust rule, or an algorithm that weights by age or by loss, may have changed the
     weights in `gathered`.
     """
-    # Keep the planned weights if the learner reports none, for a secure sum (`summed`), and for an
+    # Keep the row's weights if the learner reports none, for a secure sum (`summed`), and for an
     # algorithm that `pushes` (push-sum).
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.row.own_weight, gathered.row.weights
@@ -380,7 +367,7 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, Ma
 
 def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed) -> int | None:
     """Record in `trust` which senders' messages were refused as not finite, or were rejected by a
-    Byzantine-robust rule.
+    robust rule.
 
     Returns how many messages the rule rejected; None if no rule rejects whole messages.
     """

@@ -1,13 +1,10 @@
-"""Notices that this peer's training makes no progress (a *stall*), and tells the other members when
-to go on without it. The *learner* is the daemon's child process that trains, or that serves a
-user's own training *script*. `WatchedLearner` wraps the connection to it, and times its commands. A
-*gap* is the time between two signs of progress.
+"""Notices that this peer's training has stalled, and tells the others when to go on without it.
 
-Theory of operation. A daemon stays responsive while its learner or its training script hangs, so
-each peer detects its own stall, and announces it to all members. Progress is a training step, or
-the end of a command. A stall has two stages:
-1. *noticed*: there was no progress for several times the usual gap. The users of all peers see a
-   warning, but the other peers still wait;
+Theory of operation. A daemon stays responsive while its learner or its script hangs, so each peer
+detects its own stall, and announces it to all members. Progress is a training step, or the end of a
+command, and a *gap* is the time between two signs of progress. A stall has two stages:
+1. *noticed*: there was no progress for several times the usual gap. All owners see a warning, but
+   the other peers still wait;
 2. *skipped*: later, the peer announces the state `stalled`, and rounds go on without it.
 
 The second stage begins after one of two waits. The *short wait* is about one round. The *long wait*
@@ -108,7 +105,6 @@ class WatchedLearner:
         """Send the learner a command as `Learner.call` does, and track its progress."""
         gaps_s = self._gaps_s[type(command)]
         call = _Call(self._limit_s(gaps_s), trio.current_time())
-        # `RunLocal` is a round's training. A peer whose script has ended is *idle* in it.
         is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
 
         async def between_batches(working: Working) -> None:
@@ -211,13 +207,12 @@ class WatchedLearner:
         is_needed_for_min_peers = (
             local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
         )
-        # The last round has begun, or the final averaging after it (`merged` is set from then on).
+        # The last round has begun, or the merge after it (`merged` is set from then on).
         is_at_end = (
             progress.position.round + 1 >= job.training.rounds
             or progress.results.merged is not None
         )
-        # Use the long wait if the user has set its length, or if skipping gains little. Otherwise
-        # skip this peer about one round after the stall was noticed.
+        # The long wait, or else the short one.
         if job.training.stall_s or is_needed_for_min_peers or is_at_end:
             return call.gap_s() >= end_patience_s(job, progress)
         return call.gap_s() >= call.limit_s + progress.waits.usual_round_s + CHECK_S

@@ -1,19 +1,8 @@
-"""Sends the learner its long commands, such as a round's local training, and handles the breaks
-between their batches.
+"""Sends the learner its long commands, such as a round's training, and handles their breaks.
 
-Between two batches the owner can pause training, checkpoints are saved, and other commands are
-answered.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *run* is one training of a job, and each submission of a job starts a new run.
-
-`local` is the state that the job's tasks share, and `local.touch()` wakes the tasks that wait for a
-change of it. The *monitors* watch the training, and keep the warnings for the owner. During a long
-command, the learner replies `Working` between its batches, and `learner.call` then calls its
-argument `between`.
+During a long command, the learner replies `Working` after a batch, and `learner.call` then calls
+its argument `between`. In this break the owner can pause training, checkpoints are saved, and other
+commands are answered.
 """
 
 from __future__ import annotations
@@ -80,12 +69,11 @@ class Work:
         local.progress.ending.has_script_ended = False
 
     async def train(self, command: RunLocal) -> tuple[LocalDone, Buffer]:
-        """Run a round's local training. Returns the learner's reply, and the model or update to
-        send. Raises LearnerFailed, LearnerDied.
+        """Run a round's local training. Returns the learner's reply and the round's message.
+        Raises LearnerFailed, LearnerDied.
         """
         done, vectors = await self.call(command, LocalDone)
-        # Copy into the shared state what the reply says: a changed number of records (0 means none
-        # is given), a warning, and whether the script has ended.
+        # `samples` is 0 if the reply gives no number of records.
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
             self._local.touch()
