@@ -1,14 +1,4 @@
-"""Defines `Agreement`, the state machine with which members agree on the group for a secure sum,
-and detect that a sum has failed.
-
-With secure aggregation, all members share one *joint* model. In each round a *group* of them adds
-up their updates, which each has *masked* so that only the sum can be read (`exchange`).
-
-Without I/O: `Agreement.handle` takes an event and the time in seconds, and returns effects.
-
-Members send each other two kinds of *note* (a small message). `GroupTerms`, called a member's
-*terms*, are its conditions for a group; above all, they list the members that it *hears* (whose
-notes keep arriving). `SumState`, called its *standing*, says how far it has got in the round.
+"""The machine with which members agree on a sum group, and detect that a sum has failed.
 
 An undisturbed round of the members A, B and C:
 1. All three have sent the terms "I hear A, B and C". So each computes the same best group
@@ -16,21 +6,11 @@ An undisturbed round of the members A, B and C:
 2. A finishes training, and sends a standing with its new public key (`Ready`). So do B and C.
 3. A sees that B and C are ready, have the same joint model and propose the same group. So A masks
    its update (the effect `Mask`). B and C do the same by themselves, so A need not announce this.
-4. Each member cuts its masked update into *shares*, one for each member. A member adds up the
-   shares that it gets; the result is its *slice* of the sum. All members fetch all slices.
+4. The members exchange their shares, and then their slices (`transfers`).
 5. Each member adds the sum to its model, and sends a standing with the new joint model.
 
 A group is a sorted tuple of ids. Notes name it by two digests. Its `ids_digest` covers only the
 ids. Its `sum_digest` also covers the members' keys and the joint model, so it identifies one sum.
-
-Other words:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a sum is *open* from the moment when this peer masks until the sum is complete or has failed;
-- an *idle* member has no update in this round, for example because its training script has ended.
-  It adds zeros (`Ready.counts` is false), so that it still gets the sum and keeps the joint model;
-- a *donor* is a member that can give this peer a later joint model;
-- a member that *sits out* is left out of the sums for some rounds, because it has caused failures;
-- this peer's *approval* lists the members that its user accepts as partners in a sum.
 
 Rules kept here:
 - an update is masked at most once: after the event `Offered`, the effect `Mask` comes at most once.
@@ -39,6 +19,7 @@ Rules kept here:
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
 - this peer waits for members that train, fetch a later model or have a slow connection. It does not
   wait for silent members (`daemon.job.sums.members`);
+- an idle member takes part with zeros (`Ready.counts` is false), so that it keeps the joint model;
 - a sum has failed when a member whose slice is missing is no longer heard, or has given the sum up;
 - if members have different joint models, the model with more rounds wins. With equal rounds, the
   higher digest wins.
@@ -105,9 +86,7 @@ class Agreement:
         self._rounds = rounds
         self._session = session
         self._approved = approved
-        # Whether training again would give the same update as the offered one. If so, this peer
-        # sums only with exactly its approved members: two sums that differ by one member would
-        # reveal that member's update.
+        # If the offered update repeats, this peer sums only with exactly its approved members.
         self._update_repeats = False
         # Whether the others are to wait for this peer; false before its first round, during a
         # pause, and after its last round.
@@ -252,14 +231,12 @@ class Agreement:
         match event:
             case events.Received(peer, note):
                 return self._on_note(peer, note)
-            # This peer has got a joint model without its sum: at the start, or from a donor.
             case events.Holds(joint):
                 self._hold(joint)
             case events.TakesPart(does):
                 self._takes_part = does
             case events.Approved(approved):
                 self._approved = approved
-            # The learner has finished training, and offers its update.
             case events.Offered(joint, ready, repeats):
                 assert self._offered is None, "the last update is neither summed nor given up"
                 self.joint = joint
@@ -604,8 +581,8 @@ class Agreement:
             has_masked=self._open_sum is not None,
             summed=self._summed,
         )
-        # Step 3: send what has changed. In an undisturbed round, the news that this peer has masked
-        # is left out, which saves one message to each member.
+        # Step 3: send what has changed. In an undisturbed round, this peer does not say that it has
+        # masked, which saves one note to each member.
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
         if terms_before == self._terms and self._can_mask_silently(standing_before):
@@ -628,12 +605,12 @@ class Agreement:
             return False
         mask = self._open_sum.mask
         ids_digest = _digest(tuple(mask.members))
-        # The others can mask without news only if they already know this peer's key and group.
+        # The others can mask without a note only if they already know this peer's key and group.
         if (last_sent.ready, last_sent.ids_digest) != (self._offered, ids_digest):
             return False
 
         def follows(peer: str) -> bool:
-            """Whether `peer` has masked for this sum, or will do so without news from this peer."""
+            """Whether `peer` has masked for this sum, or will do so without being told."""
             standing = self._members[peer].standing if peer in self._members else None
             if standing is None:
                 return False

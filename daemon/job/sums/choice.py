@@ -1,19 +1,11 @@
-"""Chooses the group of members whose updates are added in a secure sum. The choice is a pure
-function of the members' conditions (`GroupTerms`), so all members compute the same group.
-
-In a secure sum, each member of the group adds random masks to its update, so that only the sum is
-revealed. A member's *terms* say which members it *hears* (gets messages from), which of them its
-user has *approved*, and which it wants to *sit out* (be left out, because they caused failures). An
-*idle* member adds only zeros. The terms also give two sizes. `smallest` is the minimum number of
-approved members in a group. `whole` is normally 0; otherwise the member accepts only the group of
-all its approved members, and `whole` is their number.
+"""Chooses the sum group from the members' terms, so that all members compute the same one.
 
 No member coordinates. Each member finds the best group that contains itself. A group's rank depends
 only on the terms of its own members, who all hear each other. So all members of the overall best
 group find that same group. A member outside it sees that its own proposal is not followed.
 
-A group is possible if its members all hear each other, and each has approved enough of them.
-The best one is that in which, by this order:
+A group is possible if its members all hear each other, and each has approved enough of them
+(`accepts`). The best one is that in which, by this order:
 1. no member wants another one to sit out. So sitting out never stops the training;
 2. the largest number of members is approved by all. So newcomers do not displace a member that
    needs all its approved members;
@@ -66,6 +58,10 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
 def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
     """Whether a member with these terms would mask its update for a group. This mirrors
     `ApprovedMembers.admits`.
+
+    `terms.smallest` is the minimum number of approved members. `terms.whole` is normally 0;
+    otherwise the member accepts only the group of all its approved members, and this is their
+    number.
 
     A group of only idle members just needs the minimum size: a sum of zeros reveals nothing, and it
     lets a round pass in which no member trains.

@@ -1,29 +1,14 @@
-"""Connects the `Agreement` on a secure sum's group, which does no I/O, to a live peer. The driver
-passes it the members' notes, the changes of links and the time, and sends the notes that it
-returns.
+"""Drives the `Agreement`: passes it the notes, the links and the time, and sends its notes.
 
-In a secure sum, a group of members adds up masked model updates, so that only the sum is revealed.
-A *note* is a small message between members: their conditions for a group (`GroupTerms`), or their
-progress in a round (`SumState`, also called a *standing*). The *learner* is the daemon's child
-process that trains.
-
-`exchange.SumExchange` runs each sum, and tells the agreement its steps through `Driver.handle`:
+`exchange.SumExchange` runs each sum, and tells the agreement how far it is through `Driver.handle`:
 1. `Offered`: the learner has trained a new update.
 2. The agreement answers, at once or later, with the effect `Mask` (sum the update with this group)
-   or `GiveUp` (discard it). After `Mask`, the sum is *open* until it is complete or given up.
+   or `GiveUp` (discard it).
 3. `Summed`: the learner has added the sum to its model.
 
-The event `Holds` says that this peer has got a model in another way: at the start, or from a
-*donor*, which is a member with a later model.
-
-All members share one *joint* model. A member that has finished training puts a new public *key*
-into its standing (`ready`). Two models *fit* if they can be averaged: they have the same tensors
-and inputs. `local.touch()` wakes all tasks that wait for a change, and `local.touch_round()` only
-those that take part in a round.
-
 Rules kept here:
-- a member's notes count while its model fits this peer's. If notes arrive before the member's state
-  of training, the last note of each kind is kept until then;
+- a member's notes count while its model *fits* this peer's: it has the same tensors and inputs. If
+  notes arrive before the member's state of training, the last note of each kind is kept until then;
 - a blocked member gets no notes. Nor does any member while this peer is `starting`, because that
   state makes the others forget them;
 - this peer takes part while it trains, waits or catches up. A pause takes effect after an open sum,
@@ -52,7 +37,7 @@ from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
 
 
 class Driver:
-    """Runs the agreement of one training run.
+    """Runs the agreement of one run.
 
     `mask` and `given_up` hold its decision about the last offered update: to mask it for a group,
     or to discard it. Both are None until it has decided.
@@ -62,7 +47,7 @@ class Driver:
         self._job = job
         self._local = local
         self._run = run
-        # The members that this peer's user accepts in a sum, as last told to the agreement.
+        # The approved members, as last told to the agreement.
         self._approved = local.approvals.current
         self.agreement = Agreement(
             local.overlay.my_id,
@@ -76,10 +61,11 @@ class Driver:
         self.has_rounds = False  # whether this peer has a model, and will train it
         self._takes_part = False  # the value of the last `TakesPart` event
         self._is_summing = False  # true from masking until the sum is complete or given up
-        self._terms: dict[str, GroupTerms] = {}  # each member's last conditions for a group
+        self._terms: dict[str, GroupTerms] = {}  # each member's last terms
         # Each member's last standing, and when it arrived.
         self._standings: dict[str, tuple[SumState, float]] = {}
-        self._ready_at: dict[str, float] = {}  # when each member's newest key arrived
+        # When each member's newest key arrived. It sends one when it has finished training.
+        self._ready_at: dict[str, float] = {}
         self._fitting: set[str] = set()  # the members whose notes the agreement gets
         self._listeners: set[str] = set()  # the members that get this peer's notes
         # The members that train this run, as last told to the agreement with an `Expected` event.

@@ -1,15 +1,4 @@
-"""Defines the events that go into the state machine `Agreement`, and the effects that come out of
-it. That machine lets members agree on the group for a *secure sum*: each member adds random *masks*
-to its model update, and the masks cancel in the sum.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *note* is a small message to one neighbour;
-- each member cuts its masked update into *shares*, one for each member of the group. A member adds
-  up the shares that it gets, and the result is its *slice* of the sum;
-- the *joint* model is the one model that all members share;
-- a *donor* is a member from which this peer can fetch the joint model.
-"""
+"""The events and effects of the machine `Agreement`, and its answer to why this peer waits."""
 
 from __future__ import annotations
 
@@ -45,7 +34,7 @@ class TakesPart:
 
 @dataclass(frozen=True, slots=True)
 class Approved:
-    """The list of members that this peer's user has approved for secure sums has changed."""
+    """The list of approved members has changed."""
 
     approved: ApprovedMembers
 
@@ -55,8 +44,8 @@ class Offered:
     """The learner has trained a new update of the model `joint`, and has made a new key for masking
     it.
 
-    `ready` has that key and the update's weight. `repeats` is true if training again would give the
-    same update. The effect `Mask` or `GiveUp` follows, at once or later.
+    `ready` has that key and the update's weight. The effect `Mask` or `GiveUp` follows, at once or
+    later.
     """
 
     joint: Joint
@@ -95,7 +84,7 @@ class Tick:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A note of this run, from a member whose model fits this peer's."""
+    """A note of this run, from a member whose model can be averaged with this peer's."""
 
     peer: str
     note: GroupTerms | SumState
@@ -193,7 +182,7 @@ class Mask:
 
 
 class Cause(Enum):
-    """Why an update is given up. The values are texts for the user, in which {} stands for the
+    """Why an update is given up. The values are texts for the owner, in which {} stands for the
     members concerned.
     """
 
@@ -243,7 +232,7 @@ class Waiting:
     """For whom this peer waits.
 
     - `awaited`: the members, each with the reason.
-    - `reason`: if this peer has no group, a text for the user that says why; otherwise ''.
+    - `reason`: if this peer has no group, a text for the owner that says why; otherwise ''.
     - `missing`: the members whose names replace {} in `reason`.
     - `is_in_vain`: true if training would be wasted until that changes, so it need not begin.
     """

@@ -1,25 +1,9 @@
-"""Implements `SumExchange`: how peers combine their updates in a job with secure aggregation. In
-each round, a group of members adds random *masks* to their updates and sums them. The masks cancel,
-so only the sum is revealed. All members add the sum to the same model, the *joint* model.
+"""Runs the secure sum of each round, in place of the exchange of plain gossip.
 
-After its local steps, a peer offers a new key (`driver`). Once the `Agreement` has found the group,
-the learner masks the update and cuts it into shares. Member j adds share j of all members
-(reduce-scatter), and all fetch the resulting slices (all-gather; `transfers`). So an undisturbed
-round waits for three one-way trips through the network: key, share, slice.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- this peer's *approval* lists the members that its owner (its user) accepts as partners in a sum;
-- a *share* is the part of one member's masked update that goes to one member. A *slice* is the sum
-  of the shares that one member has got;
-- the *agreement* is the state machine by which the members find a group. The *driver* feeds it with
-  events. `driver.follow()` tells it what has changed at this peer and at the others;
-- the agreement has two results. `driver.mask` (a `Mask`) is the decision to mask for a certain
-  group, and not the random numbers. `driver.given_up` says why this update will not be summed;
-- an update *counts* if it comes from training steps; otherwise it is empty, and hides nothing;
-- an update *repeats* if training the round again would give about the same values. That is a risk:
-  if two sums of such updates differ by one member, their difference is that member's update;
-- a member's *weight* is its factor in the sum.
+After its steps, a peer offers a new key (`driver`). Once the `Agreement` has found the group, the
+learner masks the update and cuts it into shares. The members exchange the shares (reduce-scatter),
+and then the slices (all-gather; `transfers`). So an undisturbed round waits for three one-way trips
+through the network: key, share, slice.
 
 Rules kept here:
 - the update stays in the learner. Only shares, slices and the joint model are served;
@@ -27,7 +11,7 @@ Rules kept here:
 - without a group, a peer waits, with its update if it has one. It never continues training from a
   model that only it has;
 - no command to the learner is cancelled, because that would kill the learner. So this module checks
-  between the commands whether the agreement has given up.
+  between the commands whether the agreement has given up (`driver.given_up`).
 """
 
 from __future__ import annotations
@@ -84,7 +68,7 @@ class SumExchange:
     planner = NoPlan()
     lockstep: ClassVar[bool] = True  # all members train the same round, and wait for each other
     is_all_or_nothing: ClassVar[bool] = True  # all members have the same model after each round
-    # The only kinds of payload and of small message (*note*) that this exchange may send.
+    # The only streams and notes that this exchange may send.
     allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
         (SHARE, SLICE, MODEL), (GroupTerms, SumState)
     )
@@ -311,7 +295,7 @@ class SumExchange:
         # Step 4: exchange the shares, and then the slices. The result is None if that was given up.
         if await all_reduce(mask, shares, self._served, incoming, add=add, wait=wait) is None:
             return problem
-        # Step 5: the learner *opens* the sum: it puts the slices together, and decodes them.
+        # Step 5: the learner puts the slices together, and decodes them.
         opening = commands.OpenSum(number)
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem
@@ -323,8 +307,8 @@ class SumExchange:
         approvals = self._local.approvals
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         try:
-            # If the owner was never asked, the approval is still *open*: each member that arrives
-            # counts. Closing it fixes the members that are there now.
+            # If the owner was never asked, each member that arrives counts as approved. `close`
+            # ends that, and fixes the members that are there now.
             approved = approvals.close()
             if counting and not approved.admits(mask.members, counting, repeats=repeats):
                 return "the approved members have changed meanwhile"

@@ -1,10 +1,4 @@
-"""Tracks the other members of a job with secure aggregation, for the `Agreement`: their last notes,
-and whether they are still *heard*.
-
-With secure aggregation, members agree on a group whose masked updates are summed, and all share one
-*joint* model. They send each other two kinds of *note*: their *terms* (conditions for a group), and
-their *standing* (how far they are in a round). A *donor* is a member from which this peer fetches a
-later joint model.
+"""Tracks the other members for the `Agreement`: their last notes, and whether they are heard.
 
 A member is heard until it has been silent for SILENT_S, or without a link for RETURN_S. A member
 that is still training repeats its notes, so it is waited for however long its round takes.
@@ -25,9 +19,7 @@ MAX_AVOIDED_S = 300.0
 
 @dataclass(slots=True)
 class Member:
-    """What this peer knows about another member, since that member's training process
-    last started.
-    """
+    """What this peer knows about another member, since that member's learner last started."""
 
     terms: GroupTerms
     standing: SumState | None = None
@@ -41,7 +33,7 @@ class Member:
     avoided_until: float = -math.inf
 
     def on_standing(self, standing: SumState, now: float) -> None:
-        """Record the member's newest state in the round."""
+        """Record the member's newest standing."""
         self.standing = standing
         self.is_linked = True
         self.heard_until = now + SILENT_S

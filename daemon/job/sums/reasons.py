@@ -1,12 +1,4 @@
-"""Explains to the owner why this peer is in no group for a secure sum, and so has to wait. `choice`
-has the rules for groups, and `GroupTerms` are each member's conditions.
-
-In a secure sum, a group of members adds up masked model updates, so that only the sum is revealed.
-A group needs a minimum number of members that this peer's *owner* (the person who runs it) has
-*approved*. A member *hears* the members whose messages reach it. An *idle* member adds only zeros.
-A member *sits out* if the others leave it out after failed sums. `terms[peer].whole` is set if that
-member sums only with exactly its approved members.
-"""
+"""Explains to the owner why this peer is in no sum group. `choice` has the rules for groups."""
 
 from __future__ import annotations
 
@@ -29,7 +21,7 @@ def why_no_group(
 ) -> tuple[str, tuple[str, ...]]:
     """Explain why `choice.best_group` found no group with these arguments.
 
-    `terms` has the conditions of each known member, including this peer (`me`). Returns a text,
+    `terms` has the terms of each known member, including this peer (`me`). Returns a text,
     and the members whose names are to replace {} in it. The first cause that applies is given.
     """
     # A member is *present* if it hears this peer. `counted` is the number of present, approved
@@ -38,8 +30,8 @@ def why_no_group(
     away = tuple(sorted(approved.members - present))
     idle_approved = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
-    # Cause 1: this peer needs exactly its approved members, and they are too many, or not all are
-    # there with an update.
+    # Cause 1: this peer needs exactly its approved members (`whole`), and they are too many, or not
+    # all are there with an update.
     if terms[me].whole and len(approved.members) > MAX_MEMBERS:
         return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
     if terms[me].whole and (away or idle_approved):
@@ -84,7 +76,7 @@ def why_left_out(
     """Explain why the members `elsewhere` propose another group than this peer.
 
     Returns a text and members, as `why_no_group` does. Returns None if these members may only be
-    missing a message that is still on its way.
+    missing a note that is still on its way.
     """
     if not elsewhere:
         return None

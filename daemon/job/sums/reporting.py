@@ -1,10 +1,6 @@
-"""Reports the secure sums of a run to the owner: the last group, the members that this peer waits
-for, and the rounds that it has lost. These appear in `Progress.sums`, in the state's reason, and in
-the event `sum.failed`.
+"""Shows the owner the last sum group, the members that this peer waits for, and lost rounds.
 
-In a *secure sum*, a group of members adds up masked model updates, so that only the sum is
-revealed. If a sum fails, this peer's update is *discarded*, and the round is trained again. A *run*
-is one training of a job, and the *owner* is the person who runs this peer.
+These appear in `Progress.sums`, in the state's reason, and in the event `sum.failed`.
 """
 
 from __future__ import annotations
@@ -21,8 +17,7 @@ from daemon.job.state.progress import Sums
 from daemon.job.state.status_keeper import Scope
 from daemon.job.sums.events import GiveUp, Mask, Waiting
 
-# The key in the daemon's database for a list: the run, how many of its rounds were discarded, and
-# why the last was.
+# The store's key for a list: the run, how many of its rounds were discarded, and why the last was.
 STORED = "discarded"
 
 
@@ -45,8 +40,7 @@ class SumReporter:
 
     def on_summed(self, mask: Mask, slow: tuple[str, ...]) -> None:
         """Record a complete sum. `slow` lists the members whose connections were slow."""
-        # `mask.members` is the sum's group. A member *counts* if it has added a real update, not
-        # only zeros. The status shows how many of these the owner has approved.
+        # The status shows how many of the updates that count come from approved members.
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         self.sums.group = tuple(mask.members)
         self.sums.slow = slow

@@ -1,8 +1,7 @@
-"""Decides which members *sit out*: they are left out of the secure sums for some rounds, because
-they have made earlier sums fail.
+"""Decides which members sit out the sums of some rounds, because they have made sums fail.
 
-In a *secure sum*, a group of members adds up masked model updates. If one member disappears in the
-middle, the masks do not cancel, and the whole group loses that round.
+If one member disappears during a sum, the masks do not cancel, and the whole group loses that
+round.
 
 Each peer counts only the failures that it has seen itself. A member that crashes forgets its own
 failures, and a failure that others report may be their own fault.

@@ -1,29 +1,18 @@
-"""Transfers the data of a secure sum between the members of its group: it fetches the other
-members' shares and slices, and serves this peer's.
-
-In a secure sum, each member adds random *masks* to its update. The masks cancel in the sum of the
-whole group. A *blob* is a payload that a member fetches by the name of its *stream*. To request a
-blob *ahead* means before it exists.
-
-Each member cuts its masked update into *shares*, one for each member of the group. A member adds up
-the shares that it gets, and the result is its *slice* of the sum.
+"""Fetches the other members' shares and slices of a secure sum, and serves this peer's.
 
 For example, A, B and C each cut their masked update into thirds. A fetches the first third (a
 share) from B and from C, and adds both to its own first third; the result is A's slice. B does the
 same with the second thirds, and C with the last. Then each fetches the two other slices, and has
 the whole sum. A share and a slice have the same size.
 
-The `Agreement` is the state machine by which the members choose a group. Its effect `Mask` holds no
-random mask. It describes the agreed group: its members with their keys, sorted by id (the *group's
-order*), and a digest of them (`sum_digest`).
-
-Training with secure aggregation and `daemon.averaging` both use this module, so it knows nothing
-about models.
+The argument `mask` is the agreement's effect `Mask`. It has the group's members with their keys,
+sorted by id, and their digest. `daemon.averaging` uses this module too, so it knows nothing about
+models.
 
 Rules kept here:
 - each update has a new public key, and a request names the requester's key. A key is in one sum at
-  most, and is known before the group is. So the share and the slice can both be requested ahead,
-  and travel as soon as they exist;
+  most, and is known before the group is. So the share and the slice can both be requested *ahead*,
+  before they exist, and then travel at once;
 - a blob is served only to the member that has this key in the sum's group;
 - the sender's offer of a blob names its group. An offer with another size than a slice is refused
   before memory is allocated;
@@ -80,7 +69,7 @@ class Served:
 
     def put_shares(self, mask: Mask, shares: Buffer) -> None:
         """Serve this peer's shares without copying them. There is one for each member, in the
-        group's order."""
+        order of their ids."""
         view = memoryview(shares)
         size = len(shares) // len(mask.members)
         for index, peer in enumerate(mask.members):
@@ -213,7 +202,7 @@ class Incoming:
         return Waiting(dict.fromkeys(self.lacking(SHARE) or self.lacking(SLICE), Awaited.SENDS))
 
     def take(self, kind: str) -> list[Payload]:
-        """Remove and return the other members' shares or slices, in the group's order. Their memory
+        """Remove and return the other members' shares or slices, sorted by id. Their memory
         is free as soon as the caller drops them.
         """
         taken = []
