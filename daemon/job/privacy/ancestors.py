@@ -1,12 +1,10 @@
 """Finds the *ancestors* of a run: the earlier runs whose training is in its model.
 
-A *run* is one training of a job, and can *continue* the model of an earlier run. With differential
-privacy, a model's ε (its privacy loss) has to cover the steps of all its ancestors, so the privacy
-ledger needs them.
+A run can continue the model of an earlier one. A model's ε has to cover the steps of all its
+ancestors, so the ledger needs them.
 
-Three sources in the daemon's database (the *store*) say which run was continued: this peer's own
-count of its training (the *tally*), the signed statements of the other members that trained, and
-the run's stored events.
+Three sources in the store say which run was continued: this peer's tally of its own training, the
+other members' statements, and the run's history of events.
 """
 
 from __future__ import annotations

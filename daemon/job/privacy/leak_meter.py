@@ -1,11 +1,7 @@
-"""Schedules a membership inference attack on this peer's own model, and stores the result: how well
-neighbours can recognise this peer's training records.
+"""Measures how well neighbours could recognise this peer's training records.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a peer's *message* is the model or update that it sends in a round;
-- the *store* is the daemon's database on disk.
+The learner runs a membership inference attack on its own model. This module schedules the attack,
+and stores the result.
 
 Rules kept here:
 - at most every tenth round is measured, and only so often that measuring takes at most 1 % of the
@@ -64,15 +60,13 @@ class LeakMeter(Meter):
         return self._attack_message if self._is_due else None
 
     async def _attack_message(self) -> None:
-        """Attack the message that this peer sends in this round, before it is averaged with the
-        neighbours' models.
-        """
+        """Attack the message that this peer sends in this round, before the mixing."""
         began = trio.current_time()
         await self._learner.call(Attack(), Attacked)
         self._cost_s = trio.current_time() - began
 
     async def after_mixing(self, number: int) -> None:
-        """Attack the averaged model too, and store the result."""
+        """Attack the mixed model too, and store the result."""
         if not self._is_due:
             return
         began = trio.current_time()

@@ -1,31 +1,23 @@
-"""Keeps the ledger of differentially private training: the steps that all jobs have taken on this
-peer's data, and so the privacy budget ε that they have spent. Each round asks the ledger before it
-trains.
+"""Counts the private steps that all jobs take on this peer's data, and limits their ε.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *store* is the daemon's database on disk;
-- a round *rests* if it takes no training steps, and only averages (*mixes*) models;
-- a *plan* (`NoiseScheduled`) says with how much noise, and for how many more rounds, a run may
-  train. Its `steps` are those of one round, `noise` is the noise multiplier of DP-SGD, and `rate`
-  is the sampling rate;
-- a script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
-  privacy. The plan for such a script has the rate 0.
+Each round asks the ledger before it trains. A *noise schedule* (`NoiseScheduled`) says with how
+much noise, and for how many more rounds, a run may train. Its `steps` are those of one round,
+`noise` is the noise multiplier, and `rate` is the sampling rate.
+
+A script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
+privacy. Its schedule has the rate 0.
 
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
   moment the ledger has at least what was spent; a round that is repeated counts again. With
-  `training.delay`, a round is counted during the previous round's exchange of models, because its
-  first steps are taken then;
-- if a limit is reached, or the ledger cannot be written, the round takes no steps and only mixes
-  models, which reveals nothing more about the records;
+  `training.delay`, a round is counted during the previous round's exchange, because its first steps
+  are taken then;
+- if a limit is reached, or the ledger cannot be written, the round *rests*: it takes no steps and
+  only mixes, which reveals nothing more about the records;
 - after a restore (`daemon.storage.stale_state`), private training waits until the owner states how
   much was spent since the backup;
-- jobs that train at the same time share the owner's limit. A new plan cannot use the budget that
-  other jobs have already reserved;
+- jobs that train at the same time share the owner's limit. A new schedule cannot use the budget
+  that other jobs have already reserved;
 - if a run sends something that ε does not cover, this is recorded too (UNCOUNTED), so that its ε is
   not shown as a complete guarantee.
 """
@@ -55,8 +47,7 @@ UNCOUNTED = "record uncounted "
 # The causes: steps of a script without `gossipd.private`, and the weights of an imported file.
 SCRIPT = "script"
 IMPORT = "import"
-# The minimum time between two marks that let this peer notice a restore from a snapshot
-# (`daemon.snapshots`). Each mark is sent to all members.
+# The minimum time between two calls of `timeline.mark`, each of which sends a notice.
 MARK_S = 600.0
 
 UNSURE = Message(
@@ -80,11 +71,12 @@ class Ledger:
         self._run = run
         self._job = job
         self._owner = owner  # the owner's limit for ε over all jobs; 0 for no limit
-        self._schedule: NoiseScheduled | None = None  # None until the next round makes a plan
+        self._schedule: NoiseScheduled | None = None  # None until the next round makes one
         self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False while a private job's script takes uncounted steps
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
-        self._reschedules = 0  # counts the calls of `reschedule`, to detect one during planning
+        # Counts the calls of `reschedule`, to detect one while a schedule is being made.
+        self._reschedules = 0
         self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
@@ -98,7 +90,7 @@ class Ledger:
         return self._schedule is not None and self._is_counted and not self._rounds_left
 
     def reschedule(self) -> None:
-        """Discard the plan, because the counted steps or the limits have changed."""
+        """Discard the schedule, because the counted steps or the limits have changed."""
         self._schedule = None
         self._reschedules = self._reschedules + 1
 
@@ -112,9 +104,8 @@ class Ledger:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
-        self._local.contribution.on_noise_scheduled(
-            None
-        )  # this peer no longer reports an ε for the model
+        # This peer no longer reports an ε for the model.
+        self._local.contribution.on_noise_scheduled(None)
         await self._write_uncounted()
 
     async def _write_uncounted(self) -> None:
@@ -178,14 +169,14 @@ class Ledger:
         empty message if it may.
         """
         store = self._store
-        # Step 1: make a plan if there is none. The lock keeps two jobs from planning with the same
+        # Step 1: make a schedule if there is none. The lock keeps two jobs from reserving the same
         # unused budget.
         while self._schedule is None:
             async with self._local.reserved_steps.lock:
                 reschedules = self._reschedules
                 new_schedule = await self._make_schedule(number)
-                # If the owner has changed the ledger meanwhile, the new plan is outdated; the loop
-                # then plans again.
+                # If the owner has changed the ledger meanwhile, the new schedule is outdated, and
+                # the loop makes another.
                 if reschedules == self._reschedules:
                     self._schedule = new_schedule
                     self._rounds_left = new_schedule.rounds
@@ -204,8 +195,8 @@ class Ledger:
             return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
-        # Step 3: a restore from a snapshot would make the ledger forget these steps, so leave a
-        # mark by which a restore is noticed. Then reserve only the remaining rounds.
+        # Step 3: a restore from a snapshot would make the ledger forget these steps, so make sure
+        # that it is noticed (`daemon.snapshots`). Then reserve only the remaining rounds.
         if trio.current_time() >= self._next_mark_at:
             self._next_mark_at = trio.current_time() + MARK_S
             self._local.timeline.mark()
@@ -229,8 +220,6 @@ class Ledger:
         others = self._local.reserved_steps.values()
         reserved = [entry for entry in others if entry.steps and entry.run != self._run]
         taken = [*await store.in_thread(store.private_steps), *reserved]
-        # For each entry: whether it belongs to this run, the noise multiplier, the sampling rate,
-        # and the number of steps.
         steps = tuple(
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
         )
@@ -264,7 +253,7 @@ class Ledger:
         spending_runs = {*declared_by_run, *(entry.run for entry in taken)}
         has_ancestor_spent = any(run != self._run and run in runs for run in spending_runs)
         # If only this run has spent anything, the job's own ε is the bound. Otherwise compose the
-        # steps of all these runs, including the steps that this run still plans.
+        # steps of all these runs, including the steps that this run will still take.
         if not has_ancestor_spent:
             return self._job.privacy.epsilon
         steps = [(entry.noise, entry.rate, entry.steps) for entry in taken]
@@ -288,12 +277,10 @@ class Ledger:
 
 
 def _has_counted_steps(schedule: NoiseScheduled) -> bool:
-    """Whether the ledger can count a plan's steps, which needs their sampling rate."""
+    """Whether the ledger can count a schedule's steps, which needs their sampling rate."""
     return bool(schedule.rate)
 
 
 def uncounted(store: JobStore, run: str) -> list[str]:
-    """Return the causes (SCRIPT, IMPORT) for which a run has revealed more than its
-    counted steps.
-    """
+    """Return why a run has revealed more than its counted steps: SCRIPT, IMPORT, both or none."""
     return store.get(UNCOUNTED + run).split()
