@@ -1,3 +1,5 @@
-"""Manages the daemon's child processes that compute: the *learner*, which holds the model and runs
-PyTorch, and the user's own training script.
+"""Starts and ends the daemon's child processes: the learner, the script and short programs.
+
+Start reading at `learner_process`. Code that a job brings runs in a sandbox, and a `Reach` lists
+the paths that the sandbox allows.
 """

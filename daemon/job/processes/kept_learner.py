@@ -1,8 +1,4 @@
-"""Keeps the *learner* (the daemon's child process that runs PyTorch) alive from one run of an
-experiment to the next.
-
-A *run* is one training. An *experiment* is a series of runs that a user's training script does with
-the same hyperparameters, such as the folds of a cross-validation.
+"""Keeps the learner alive from one run of an experiment to the next.
 
 A new process imports PyTorch, which takes longer than a small run. So a separate Trio task holds
 the process, and lends it to one run after the other. A script's first `attach` also makes a new
@@ -162,7 +158,7 @@ class LearnerKeeper:
         try:
             yield held
         finally:
-            posted = self._board.posted  # the network's newest job, with its run
+            posted = self._board.posted
             is_followed = (
                 posted is not None and posted.run != run and self._may_keep_for(posted.job)
             )

@@ -1,8 +1,7 @@
-"""Starts the *learner* (the daemon's child process that holds the model and runs PyTorch), sends it
-commands over a socket, and ends it.
+"""Starts the learner, sends it commands over a socket, and ends it.
 
-A command or reply can have a large *payload*, such as a model, which travels through shared memory.
-`Loans` tracks the shared memory that the two processes have passed to each other.
+A command or reply can have a large payload, such as a model, which travels through shared memory.
+`Loans` tracks the segments that the two processes have passed to each other.
 
 Rules kept here:
 - one command at a time, with exactly one reply. During long work the learner pauses between

@@ -1,5 +1,4 @@
-"""Limits the size of the log files of the daemon's child processes: the training process and the
-user's training script.
+"""Limits the size of the learner's and the script's log files.
 
 These processes write to the files directly, and so do their C libraries and their own children. So
 the daemon cannot rotate the logs while writing, and checks their size periodically instead.

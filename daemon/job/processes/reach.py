@@ -1,11 +1,4 @@
-"""Decides which files the code of a job may read and write.
-
-A job can bring its own model code, which then runs in a sandboxed *learner* (the daemon's child
-process that trains). A `Reach` lists the paths that this sandbox allows.
-
-A *run* is one training of a job, and has a folder of checkpoints. A *base* is a pretrained model.
-If only a head is trained on it, the base's outputs (the *features*) are cached in a folder.
-"""
+"""Decides which files a sandboxed learner, which runs a job's own code, may read and write."""
 
 from __future__ import annotations
 
@@ -30,8 +23,8 @@ def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
     """Return the sandbox limits for a job's code; None for a job without code, which needs no
     sandbox.
 
-    The code may read this peer's data. It may write to the run's `folder` and to the folder of its
-    features. Both folders are created here.
+    The code may read this peer's data. It may write to the run's `folder` of checkpoints, and to
+    the folder of its features. Both folders are created here.
     """
     if not job.brings_code:
         return None
@@ -45,8 +38,8 @@ def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
 
 
 def features_folder(config: Config, job: Job) -> Path | None:
-    """Return the folder for the features of a job's frozen base; None if the job caches no
-    features.
+    """Return the folder that caches the outputs of a job's base, on which its head trains; None if
+    the job caches no features.
     """
     model = job.model
     source = config.data.source or job.data.source

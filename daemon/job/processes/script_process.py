@@ -1,11 +1,7 @@
-"""Starts the owner's training script as a child process, and restarts it after a crash.
+"""Starts the owner's script as a child process, and restarts it after a crash.
 
-A *script* is a user's own PyTorch program. It connects to the *learner*, the daemon's process that
-averages its model with other peers. If the setting `learner.script` names a command, this module
-runs that command whenever the learner waits for a script. The *owner* is the person who runs this
-peer.
-
-A script's *turn* is the time in which it takes a round's training steps.
+If the setting `learner.script` names a command, this module runs that command whenever the learner
+waits for a script.
 
 Rules kept here:
 - a script that crashes after its first turn (after the network has accepted its model) is started
