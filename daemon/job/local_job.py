@@ -534,8 +534,8 @@ class LocalJob:
         holds_trained_model = want.stream not in ANY_JOB.streams
         if run.run == self.run and holds_trained_model:
             self.provenance.on_model_leaves()
-        is_all_or_nothing = want.stream == "model" and run.exchange.is_all_or_nothing
-        self.local.record_blob(peer, run.run, "joint" if is_all_or_nothing else want.stream, blob)
+        is_joint_model = want.stream == "model" and run.exchange.is_all_or_nothing
+        self.local.record_blob(peer, run.run, "joint" if is_joint_model else want.stream, blob)
         # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
         if run.has_gradients(want.stream):
             self.local.sent.add(peer, run.run, GRADIENT, round=blob.version, size=0)

@@ -56,9 +56,7 @@ class AsyncExchange:
 
     planner = NoPlan()
     lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
-    is_all_or_nothing: ClassVar[bool] = (
-        False  # each peer has its own model, and not one that all share
-    )
+    is_all_or_nothing: ClassVar[bool] = False  # each peer has its own model
     # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
@@ -86,7 +84,7 @@ class AsyncExchange:
             configured=configured,
             newest=self._outbox.newest,
             accepts=self._accepts,
-            share=self._share,
+            proposed_weight=self._proposed_weight,
             ratio=lambda peer: local.sizes.ratio(peer) if weighs_records(setup.job) else 1.0,
             at_once=self._at_once,
         )
@@ -230,7 +228,7 @@ class AsyncExchange:
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
             ages={exchanged.peer: number - 1 - exchanged.sent for exchanged in completed},
-            unweighted=self._older_pairs.take(),
+            unweighted_deltas=self._older_pairs.take(),
         )
 
     def _weighed(self, row: MixingRow) -> MixingRow:
@@ -289,7 +287,7 @@ class AsyncExchange:
         exchanges_per_round = self._round_s / alone_s if alone_s else MAX_OPEN
         return int(min(MAX_OPEN, max(MIN_OPEN, exchanges_per_round)))
 
-    def _share(self, peer: str) -> float:
+    def _proposed_weight(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
         model. Earlier protocol versions always add half of it."""
         if peer in self._lags.ignored:
@@ -307,13 +305,13 @@ class AsyncExchange:
             # neighbour, and the largest partners that could have an exchange open at the same time.
             # If the graph prescribes weights, all partners count.
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
-            weighted_group = [
+            weighted_peers = [
                 peer,
                 *(others[: self._at_once() - 1] if graph_weight is None else others),
             ]
             # The last argument has the records of the neighbour and its own partners. With 0 there,
             # only this peer's side limits the weight.
-            _, weights = sizes.weights(weighted_group, self._row, {peer: 0.0})
+            _, weights = sizes.weights(weighted_peers, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
         # With k exchanges open at a time, each gets 1 / (1 + k), which leaves this peer as much.
         return (

@@ -75,7 +75,7 @@ class Edge:
     - `own_message`: this peer's message when the exchange was opened.
     - `sent`: what the neighbour gets. It differs from `own_message` only at a peer that forges its
       messages, for tests of robustness.
-    - `share`: the largest weight that this peer gives to the difference of the messages.
+    - `proposed_weight`: the largest weight that this peer gives to the difference of the messages.
     - `transfer`: the progress of the download of the neighbour's message.
     - `offer`, `peer_message`: the description and the bytes of that message; None until it has
       arrived.
@@ -84,7 +84,7 @@ class Edge:
     peer: str
     own_message: Blob
     sent: Blob
-    share: float
+    proposed_weight: float
     transfer: Transfer
     offer: Offer | None = None
     peer_message: Buffer | None = None
@@ -127,7 +127,7 @@ class Edges:
         configured: Configured,
         newest: Callable[[str], Blob | None],
         accepts: Callable[[str], bool],
-        share: Callable[[str], float] = lambda peer: HALF,
+        proposed_weight: Callable[[str], float] = lambda peer: HALF,
         ratio: Callable[[str], float] = lambda peer: 1.0,
         at_once: Callable[[], int] = lambda: 1,
         check: Callable[[Offer], None] | None = None,
@@ -136,8 +136,8 @@ class Edges:
         - `newest` returns this peer's last message for that neighbour. For UNFORGED, it returns the
           true message, even at a peer that forges its messages.
         - `accepts` returns whether to exchange with the neighbour when it asks.
-        - `share` returns the largest weight that this peer gives to the difference of their
-          messages.
+        - `proposed_weight` returns the largest weight that this peer gives to the difference of
+          their messages.
         - `ratio` returns the neighbour's weight by records, divided by this peer's.
 
         `at_once` returns how many exchanges may be open. `check` replaces the comparison of an
@@ -151,7 +151,7 @@ class Edges:
         )
         self._newest = newest
         self._accepts = accepts
-        self._share = share
+        self._proposed_weight = proposed_weight
         self._ratio = ratio
         self._at_once = at_once
         # An exchange with a neighbour moves from `_open` to `_completed` to `_added`. After that
@@ -323,7 +323,7 @@ class Edges:
         elif note.round == edge.own_message.version:
             # Take the smaller of the two proposed weights. `_ratio` converts the neighbour's
             # proposal to this peer's side; it is 1 unless peers are weighted by their records.
-            edge.weight = min(edge.share, note.share * self._ratio(peer))
+            edge.weight = min(edge.proposed_weight, note.share * self._ratio(peer))
             self._complete(edge)
 
     # Internals.
@@ -347,7 +347,7 @@ class Edges:
         if own_message is None or sent is None:
             return None
         self._open[peer] = Edge(
-            peer, own_message, sent, self._share(peer), Transfer(trio.current_time())
+            peer, own_message, sent, self._proposed_weight(peer), Transfer(trio.current_time())
         )
         return self._open[peer]
 
@@ -378,7 +378,7 @@ class Edges:
             self._complete(edge)
 
     def _confirm(self, edge: Edge, offer: Offer) -> None:
-        self._local.send(edge.peer, Have(self._run, offer.version, share=edge.share))
+        self._local.send(edge.peer, Have(self._run, offer.version, share=edge.proposed_weight))
 
     def _complete(self, edge: Edge) -> None:
         """Complete an exchange, if the neighbour's message has arrived and the weight is known."""

@@ -39,7 +39,7 @@ from daemon.job.state.waiting import (
 LATE_ROUNDS = 3
 # A round waits for a partner whose link is down for at most this fraction of the round's time so
 # far. Otherwise a member could delay all rounds by breaking its links.
-LOST_SHARE = 0.25
+LOST_FRACTION = 0.25
 # How often the missing messages are checked if nothing else happens.
 CHECK_S = 1.0
 MIN_CHECK_S = 0.05
@@ -155,11 +155,11 @@ class Gathering:
                 others_arrived_at = min(others_arrived_at, now)
             deadline = straggler_deadline(began, others_arrived_at, local_s)
             lost_s = {peer: self._local.view.lost_for_s(peer) for peer in missing}
-            max_lost_s = LOST_SHARE * (now - began + local_s)
+            max_lost_s = LOST_FRACTION * (now - began + local_s)
             if now >= deadline:
                 break
             # Second, no missing message can still arrive in time. Third, the partners that could
-            # still send have been without a link for too long (see LOST_SHARE).
+            # still send have been without a link for too long (see LOST_FRACTION).
             may_any_arrive = any(
                 self._may_arrive(peer, number, durations_s, began, now)
                 and lost_s[peer] <= max_lost_s

@@ -36,7 +36,7 @@ from learner.protocol.shared_memory import Payload
 # An idle peer's message is one of the idle peer's rounds old. If such a round is shorter than this
 # fraction of this peer's round, the message is nearer to this peer's newest message than to its
 # previous message.
-MIN_ROUND_SHARE = 0.5
+MIN_ROUND_FRACTION = 0.5
 # How often an overdue partner is checked. Its next announcement ends the wait at once.
 CHECK_S = 0.1
 
@@ -138,13 +138,13 @@ class AsyncLags:
             # This peer is active, and the sender is idle. Its message lacks this peer's newest
             # steps, so subtract the own message of the previous exchange. The first exchange has no
             # such message, and gets the weight 0. If the sender's rounds are much shorter than this
-            # peer's, nothing is changed (see MIN_ROUND_SHARE).
+            # peer's, nothing is changed (see MIN_ROUND_FRACTION).
             elif self._lags.get(peer) and not self.is_idle:
                 previous = self._previous.get(peer)
                 self._previous[peer] = own_messages[peer]
                 if previous is None:
                     weights[peer] = 0.0
-                elif self._local.view.work_s(peer) >= MIN_ROUND_SHARE * round_s:
+                elif self._local.view.work_s(peer) >= MIN_ROUND_FRACTION * round_s:
                     own_messages[peer] = previous
                     difference_weights[peer] = weights[peer]
         weights |= capped(difference_weights, MAX_COMPARED)

@@ -129,7 +129,7 @@ class Gathered:
     # In an async job: the age of each own message in `row.earlier`, in this peer's rounds.
     ages: Mapping[str, int] = field(default_factory=dict)
     # Vectors to add to the model, from pairwise averaging with older peers (`older_pairs`).
-    unweighted: tuple[Buffer, ...] = ()
+    unweighted_deltas: tuple[Buffer, ...] = ()
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
     exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
@@ -145,7 +145,8 @@ class Gathered:
     @property
     def models(self) -> int:
         """How many models of other peers the round mixes in."""
-        return len(self.received) + len(self.unweighted) + len(self.exchanged) + len(self.summed)
+        sources = self.received, self.unweighted_deltas, self.exchanged, self.summed
+        return sum(map(len, sources))
 
     def without_messages(self) -> Gathered:
         """Return a copy without the messages' bytes, to free their memory after the mixing."""
@@ -156,7 +157,7 @@ class Gathered:
             self,
             received=received,
             row=replace(self.row, earlier={}),
-            unweighted=(bytearray(),) * len(self.unweighted),
+            unweighted_deltas=(bytearray(),) * len(self.unweighted_deltas),
         )
 
 

@@ -42,9 +42,9 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
         if transfer.fraction and transfer.progress_s > transfer.began_s
     ]
 
-    def carried(span: Transfer) -> float:
+    def carried(during: Transfer) -> float:
         """Return how many messages arrived during one transfer, if each came at a steady rate."""
-        return sum(rate * _overlap_s(transfer, span) for transfer, rate in rates)
+        return sum(rate * _simultaneous_s(transfer, during) for transfer, rate in rates)
 
     return min(
         ((transfer.progress_s - transfer.began_s) / carried(transfer) for transfer, _ in rates),
@@ -52,7 +52,7 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
     )
 
 
-def _overlap_s(one: Transfer, other: Transfer) -> float:
+def _simultaneous_s(one: Transfer, other: Transfer) -> float:
     """Return for how long two transfers were both receiving."""
     return max(0, min(one.progress_s, other.progress_s) - max(one.began_s, other.began_s))
 

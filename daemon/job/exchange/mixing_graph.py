@@ -44,10 +44,10 @@ def row_and_receivers(graph: Graph, number: int) -> tuple[Row, frozenset[str]]:
     peer's model in that round.
     """
     me = graph.me
-    step = number - 1
+    graph_index = number - 1
     linked = graph.topology.links(me)
-    receivers = frozenset(peer for peer in linked if me in graph.mixing(peer, step))
-    return graph.mixing(me, step), receivers
+    receivers = frozenset(peer for peer in linked if me in graph.mixing(peer, graph_index))
+    return graph.mixing(me, graph_index), receivers
 
 
 def rows_of(graph: Graph, number: int) -> Rows:

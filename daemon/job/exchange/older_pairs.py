@@ -8,7 +8,7 @@ neighbour's role. Peers of later versions use `edges`.
 Rules kept here:
 - a model is given to one neighbour between two mixings. With several, the sum of the opposite
   deltas would overshoot the average;
-- no more than `MAX_STEPS` deltas wait to be mixed, or are being fetched from the same neighbour;
+- no more than `MAX_DELTAS` deltas wait to be mixed, or are being fetched from the same neighbour;
   further ones are dropped.
 """
 
@@ -32,8 +32,8 @@ log = logging.getLogger("gossipd.train")
 # The stream names under which the two payloads are fetched: a model for averaging, and the opposite
 # delta for the peer that gave the model.
 MODEL_TO_AVERAGE = "lend"
-OPPOSITE_STEP = "owed"
-MAX_STEPS = 8
+OPPOSITE_DELTA = "owed"
+MAX_DELTAS = 8
 
 
 class OlderPairs:
@@ -47,7 +47,7 @@ class OlderPairs:
         self._run = run
         self._configured = configured
         self._model: Blob | None = None  # the model on offer; None once a neighbour has fetched it
-        self._steps: list[Buffer] = []  # the opposite deltas for the next mixing
+        self._deltas: list[Buffer] = []  # the opposite deltas for the next mixing
         self._fetching: Counter[str] = Counter()  # how many are being fetched from each peer
 
     def offer(self, model: Blob | None) -> None:
@@ -64,32 +64,32 @@ class OlderPairs:
 
     def on_paired(self, peer: str, round: int) -> None:
         """Start fetching the opposite delta from a neighbour that has averaged with this peer."""
-        if len(self._steps) < MAX_STEPS and self._fetching[peer] < MAX_STEPS:
+        if len(self._deltas) < MAX_DELTAS and self._fetching[peer] < MAX_DELTAS:
             self._fetching[peer] += 1
-            self._nursery.start_soon(self._fetch_step, peer, round)
+            self._nursery.start_soon(self._fetch_delta, peer, round)
 
     def take(self) -> tuple[Buffer, ...]:
         """Remove and return the deltas to add to the model, each as bytes, float32 [values]."""
-        steps = tuple(self._steps)
-        self._steps = []
-        return steps
+        deltas = tuple(self._deltas)
+        self._deltas = []
+        return deltas
 
-    async def _fetch_step(self, peer: str, round: int) -> None:
+    async def _fetch_delta(self, peer: str, round: int) -> None:
         """Fetch a neighbour's opposite delta, and keep it for the next mixing."""
 
         def check(offer: Offer) -> None:
             check_fit(offer, self._configured.layout, self._configured.message_bytes)
 
         try:
-            _, step = await self._local.overlay.fetch(
-                peer, self._run, OPPOSITE_STEP, round, check=check
+            _, delta = await self._local.overlay.fetch(
+                peer, self._run, OPPOSITE_DELTA, round, check=check
             )
         except FetchFailed as error:
             log.info("the opposite step from %s is lost: %s", short(peer), error)
             if isinstance(error, Unfit):
                 self._local.trust.refuse(peer, error.cause, str(error))
         else:
-            self._steps.append(step)
-            self._local.bytes_received += len(step)
+            self._deltas.append(delta)
+            self._local.bytes_received += len(delta)
         finally:
             self._fetching -= Counter((peer,))  # this also removes entries that reach 0

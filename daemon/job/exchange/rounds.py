@@ -87,9 +87,7 @@ class RoundExchange:
     """The `Exchange` of sync jobs."""
 
     lockstep: ClassVar[bool] = True  # neighbours are in the same round
-    is_all_or_nothing: ClassVar[bool] = (
-        False  # each peer has its own model, and not one that all share
-    )
+    is_all_or_nothing: ClassVar[bool] = False  # each peer has its own model
     # The streams and notes that this exchange uses. A plan adds `PLANNING`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
@@ -146,7 +144,7 @@ class RoundExchange:
             rounds=lambda: self.lead + 1,
         )
         # With `gossip.wire` topk or sparse, messages hold only the changes of a model's copy.
-        self._store: WholeMessages | Copies = (
+        self._messages: WholeMessages | Copies = (
             Copies(configured, setup.take_model, self._outbox)
             if job.gossip.sends_changes
             else WholeMessages(configured, self._outbox)
@@ -158,7 +156,7 @@ class RoundExchange:
             inbox=self._inbox,
             slow=self._slow,
             gathering=self._gathering,
-            store=self._store,
+            messages=self._messages,
             newest=self._newest,
         )
         self._edges = self._background.edges
@@ -215,7 +213,7 @@ class RoundExchange:
         """
         self._last_notes.pop(peer, None)
         self._gathering.forget(peer)
-        self._store.forget(peer)
+        self._messages.forget(peer)
         self.planner.rates.forget(peer)
         self.on_restarted(peer)
 
@@ -225,7 +223,7 @@ class RoundExchange:
         """
         self._inbox.forget(peer)
         self._edges.forget(peer)
-        self._store.on_restarted(peer)
+        self._messages.on_restarted(peer)
         self.planner.forget(peer)
 
     async def provide(self, peer: str, want: Want) -> Blob:
@@ -246,7 +244,7 @@ class RoundExchange:
             self._check_partner(peer, self._receivers.of(want.version))
         progress = self._local.progress
         has_ended = progress.state.is_finished
-        return await self._store.find(
+        return await self._messages.find(
             peer, want, completed=progress.position.round, has_ended=has_ended
         )
 
@@ -290,7 +288,7 @@ class RoundExchange:
     def on_model_replaced(self) -> None:
         """Discard the earlier messages and the open exchanges."""
         self._outbox.on_model_replaced()
-        self._store.on_model_replaced()
+        self._messages.on_model_replaced()
         self.planner.on_model_replaced()
         self._edges.on_model_replaced()
         self._lags.forget_messages()
@@ -322,7 +320,7 @@ class RoundExchange:
         if trained.is_cut_off:
             gathered = Gathered()
         else:
-            self._store.put(number, trained.message)
+            self._messages.put(number, trained.message)
             if self._lags.own(number):
                 await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
@@ -334,7 +332,7 @@ class RoundExchange:
             gathered,
             row=row,
             scaling=damping.agreed(row, self._scaling, scalings),
-            copies=self._store.held,
+            copies=self._messages.held,
             exchanged=self._exchanged,
             waited_s=max(0.0, gathered.waited_s + planner.waited_s - planner.pauses.waited_s),
             idle_s=planner.pauses.waited_s,
@@ -350,7 +348,9 @@ class RoundExchange:
                 )
         # Step 2: let the learner mix the messages into its model.
         averaged = await mix(gathered, counts=not trained.is_cut_off)
-        self._store.on_mixed(gathered.received, averaged.mixed.rejected, self._local.overlay.links)
+        self._messages.on_mixed(
+            gathered.received, averaged.mixed.rejected, self._local.overlay.links
+        )
         planner.on_mixed(averaged.mixed, trained, gathered.received)
         # Step 3: free the received messages, unless the round will be repeated.
         if averaged.counts:
@@ -413,7 +413,9 @@ class RoundExchange:
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
-        await self._store.prepare([peer for peer in receivers if not self._gathering.is_slow(peer)])
+        await self._messages.prepare(
+            [peer for peer in receivers if not self._gathering.is_slow(peer)]
+        )
         await self._background.begin(partners)  # opens exchanges with the slow partners
         pauses = self.planner.pauses if self.planner.joint_partners else None
         received = await self._gathering.gather(number, partners, local_s, pauses)
@@ -464,7 +466,7 @@ class RoundExchange:
     def _newest(self, peer: str) -> Blob | None:
         """Return this peer's last message for a background exchange; None if it is compressed."""
         is_compressed = isinstance(self.planner.decision.form, Compressed)
-        return None if is_compressed else self._store.newest(peer)
+        return None if is_compressed else self._messages.newest(peer)
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
         """Raise Unfit if an offered message cannot be used. Compressed changes can have any size up
@@ -473,7 +475,7 @@ class RoundExchange:
         if self.planner.may_compress and offer.size_bytes <= max_bytes:
             check_fit(offer, self._configured.layout, offer.size_bytes)
         else:
-            self._store.check(stream, offer)
+            self._messages.check(stream, offer)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:
         """Request the small messages of the round after `number`, if it has an exchange. A link
@@ -587,7 +589,7 @@ class RoundExchange:
     def _pull(self, peer: str, note: Announce) -> None:
         """Fetch a neighbour's message unless one side finds the connection too slow."""
         if note.pair == MIX and peer not in self._slow:
-            self._inbox.pull(peer, note.round, self._store.stream(peer))
+            self._inbox.pull(peer, note.round, self._messages.stream(peer))
 
     def _ask(self, number: int, mixing: Sequence[str] = ()) -> None:
         """Request the messages of round `number` ahead, from the neighbours that will probably be
@@ -597,12 +599,14 @@ class RoundExchange:
         """
         overlay = self._local.overlay
         view = self._local.view
-        store = self._store
+        messages = self._messages
         # The members of a joint model, or the neighbours in the graph, which counts rounds from 0.
         for peer in self.planner.decision.partners or overlay.graph.mixing(
             overlay.my_id, number - 1
         ):
-            stream = store.stream_after(peer, number - 1) if peer in mixing else store.stream(peer)
+            stream = (
+                messages.stream_after(peer, number - 1) if peer in mixing else messages.stream(peer)
+            )
             if stream is None or self._inbox.has_asked(peer, number, stream):
                 continue
             # An older release cannot hold a request until its message exists.

@@ -10,8 +10,8 @@ Rules kept here:
 - if this peer's line and at least one of its connections are slow, it exchanges with all partners
   in the background, one after the other. Until then, it mixes in every round;
 - if a partner's line is slow too, this peer makes its rounds longer, so that an exchange takes
-  about `SPAN` rounds at most. Otherwise a few fast peers could end the job before the slow ones
-  have mixed;
+  about `EXCHANGE_ROUNDS` rounds at most. Otherwise a few fast peers could end the job before the
+  slow ones have mixed;
 - where several lines are slow, a peer on a fast line has two exchanges open. The weight is then
   1/3, so that two deltas give the mean of three models.
 """
@@ -41,7 +41,7 @@ from overlay.transfer.data_link import Blob, FetchFailed
 
 # The number of rounds that an exchange between two slow lines should take. With more, slow peers
 # drift further apart between two exchanges. With 1, all peers would wait for them.
-SPAN = 2
+EXCHANGE_ROUNDS = 2
 # The maximum number of open exchanges. Each holds two messages in memory.
 AT_ONCE = 2
 
@@ -56,7 +56,7 @@ class SlowExchanges:
         inbox: Inbox,
         slow: SlowConnections,
         gathering: Gathering,
-        store: WholeMessages | Copies,
+        messages: WholeMessages | Copies,
         newest: Callable[[str], Blob | None],
     ) -> None:
         """`newest(peer)` returns this peer's last message for a neighbour, as a whole model."""
@@ -66,7 +66,7 @@ class SlowExchanges:
         self._inbox = inbox
         self._slow = slow  # the connections that this peer has found too slow
         self._gathering = gathering
-        self._store = store
+        self._messages = messages
         self._partners: Sequence[str] = ()  # empty in a job without background exchanges
         self.is_idle = False  # whether this peer's last round has taken no step
         self.speeds = LineSpeeds(setup.local.view.is_blocked)
@@ -78,10 +78,10 @@ class SlowExchanges:
             newest=newest,
             # A peer that was away may ask before it has announced that the connection is slow.
             accepts=lambda peer: gathering.is_slow(peer) or bool(self.speeds.count_slow([peer])),
-            share=self._share,
+            proposed_weight=self._proposed_weight,
             ratio=self._ratio,
             at_once=lambda: AT_ONCE if self._are_several_slow and not slow.is_own_slow else 1,
-            check=store.check_whole,
+            check=messages.check_whole,
         )
 
     async def provide(self, peer: str, stream: str) -> Blob:
@@ -91,7 +91,7 @@ class SlowExchanges:
         if not self._job.exchanges_over_rounds:
             raise FetchFailed("this job has no exchanges over several rounds")
         if not self.edges.is_busy:
-            await self._store.take()
+            await self._messages.take()
         return self.edges.provide(peer, stream)
 
     # The steps of a round.
@@ -117,17 +117,18 @@ class SlowExchanges:
         slow_partners = [peer for peer in partners if self._gathering.is_slow(peer)]
         if slow_partners and not self.edges.is_busy:
             with suppress(FetchFailed):
-                await self._store.take()
+                await self._messages.take()
         self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
-        """If this peer's line and a partner's are slow, wait until the round has lasted 1/SPAN of a
-        transfer, or an exchange completes. `began_s` is when the round's training began.
+        """If this peer's line and a partner's are slow, wait until the round has lasted
+        1/EXCHANGE_ROUNDS of a transfer, or an exchange completes. `began_s` is when the round's
+        training began.
 
         It also waits while all partners are busy. Otherwise this peer could finish all rounds
         without any exchange."""
         if self._slow.is_own_slow and self._are_several_slow:
-            with trio.move_on_at(began_s + self.speeds.own_s / SPAN):
+            with trio.move_on_at(began_s + self.speeds.own_s / EXCHANGE_ROUNDS):
                 while not self.edges.has_completed:
                     await self._local.changed()
 
@@ -190,9 +191,9 @@ class SlowExchanges:
     def _on_completed(self, exchanged: Exchanged) -> None:
         """Check by a completed exchange whether its connection is fast enough for a round again."""
         round = self._local.progress.position.round + 1
-        duration_s = self._store.on_exchanged(exchanged, round, len(self._local.view.states()))
+        duration_s = self._messages.on_exchanged(exchanged, round, len(self._local.view.states()))
         if exchanged.peer not in self._local.overlay.links:
-            self._store.forget(exchanged.peer)
+            self._messages.forget(exchanged.peer)
         if duration_s <= self._gathering.max_duration_s:
             self._slow.forget(exchanged.peer)
 
@@ -204,7 +205,7 @@ class SlowExchanges:
             slow_count += 1
         return slow_count > 1
 
-    def _share(self, peer: str) -> float:
+    def _proposed_weight(self, peer: str) -> float:
         """Return the largest weight that this peer gives to the difference from a neighbour's
         model.
 

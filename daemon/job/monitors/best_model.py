@@ -37,7 +37,7 @@ STORED = "best_model"  # the key of its metrics in the store
 SET_ASIDE = "best-on-earlier-data.safetensors"
 # Writing the file takes at most this fraction of the time, so a large model may miss a better
 # round.
-SHARE = 0.05
+MAX_TIME_FRACTION = 0.05
 
 
 class BestModel:
@@ -105,7 +105,7 @@ class BestModel:
             self._fail(error)
             return None
         now = trio.current_time()
-        self._next_at = now + (now - began) / SHARE
+        self._next_at = now + (now - began) / MAX_TIME_FRACTION
         return written
 
     def _remember(

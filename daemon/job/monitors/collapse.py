@@ -58,7 +58,7 @@ MIN_VALUES = 5
 NOISE_FACTOR = 6.0
 ERRORS = 3.0  # a drop of the accuracy must exceed this many standard errors, as in `decline`
 # A score must lose this fraction of its level. With two classes, that is from 75 % to guessing.
-LOST_SHARE = 1 / 3
+LOST_FRACTION = 1 / 3
 # A loss must rise by this factor. For a cross-entropy, that squares the probability of the right
 # answer.
 LOSS_FACTOR = 2.0
@@ -139,7 +139,7 @@ class Series:
         level = median(before)
         lost = level - self._recent[-1] if is_score else self._recent[-1] - level
         # Tolerate half of the change that would count as a drop of a score.
-        return lost <= LOST_SHARE / 2 * abs(level)
+        return lost <= LOST_FRACTION / 2 * abs(level)
 
     def _drop(
         self, number: int, value: float, is_score: bool | None, records: float
@@ -186,11 +186,11 @@ class Series:
         which that collapse would be over; None if it is not a collapse.
         """
         # Each of the four checks below rules out a collapse. First: the fall is too small.
-        if level - value <= LOST_SHARE * abs(level):
+        if level - value <= LOST_FRACTION * abs(level):
             return None
         # The score just swings: it has been as low recently. That excuse does not hold if the score
         # has risen much since its first value, because the low values may be from before that rise.
-        has_risen = level - self._first >= LOST_SHARE * abs(level)
+        has_risen = level - self._first >= LOST_FRACTION * abs(level)
         if value >= min(self._recent) and not has_risen:
             return None
         # The first few values do not show the noise yet. An untrained model's score can jump when
@@ -204,7 +204,7 @@ class Series:
             if level - value <= ERRORS * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records):
                 return None
         # The score has recovered when it is at most half of that fraction below its old level.
-        return level - LOST_SHARE / 2 * abs(level)
+        return level - LOST_FRACTION / 2 * abs(level)
 
     def _loss_limit(self, value: float, level: float) -> float | None:
         """Check whether a loss's rise from `level` to `value` is a collapse. Returns the loss at

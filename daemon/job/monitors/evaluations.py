@@ -10,7 +10,7 @@ from learner.job.round_length import round_length
 from learner.job.settings import Training
 
 # The maximum fraction of the training time that evaluation takes.
-SHARE = 0.05
+MAX_TIME_FRACTION = 0.05
 # The cost of evaluating a record relative to training on it. Training takes a forward pass and a
 # backward pass that is twice as long; evaluation takes two forward passes, before and after mixing.
 PASSES = 2 / 3
@@ -53,14 +53,14 @@ class Evaluations:
         if self._settings.evaluate_every:
             return number % self._settings.evaluate_every == 0
         # With a budget of 5 %, an evaluation of 1 s is due 20 s after the last one.
-        return now - self._last_s >= (self._cost_s + self._comparisons_s) / SHARE
+        return now - self._last_s >= (self._cost_s + self._comparisons_s) / MAX_TIME_FRACTION
 
     def affords_comparisons(self, number: int, turn_s: float) -> bool:
         """Whether a script's due evaluation also gets the unmixed model, and judges a partner. The
         joint model's curve comes first. `turn_s` is the time since the last exchange."""
         if self._settings.evaluate_every or number >= self._settings.rounds:
             return True
-        has_time = 0 < WITH_COMPARISONS * self._cost_s <= SHARE * turn_s
+        has_time = 0 < WITH_COMPARISONS * self._cost_s <= MAX_TIME_FRACTION * turn_s
         return has_time or self._plain_count >= MAX_PLAIN
 
     def took(self, seconds: float, now: float, *, comparisons_s: float | None = None) -> None:

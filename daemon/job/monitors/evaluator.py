@@ -14,7 +14,7 @@ from collections.abc import Collection, Sequence
 
 import trio
 
-from daemon.job.monitors.evaluations import SHARE, Evaluations
+from daemon.job.monitors.evaluations import MAX_TIME_FRACTION, Evaluations
 from daemon.job.processes.learner_process import Learner
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.settings import Job
@@ -103,8 +103,8 @@ class Evaluator:
         if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
             comparisons_s += judged.seconds
-            # Pause so long that judging takes at most the fraction `SHARE` of the time.
-            self._next_judging_at = trio.current_time() + judged.seconds / SHARE
+            # Pause so long that judging takes at most the fraction `MAX_TIME_FRACTION` of the time.
+            self._next_judging_at = trio.current_time() + judged.seconds / MAX_TIME_FRACTION
             if judged.peer:
                 self._local.influence[judged.peer] = judged
         now = trio.current_time()

@@ -30,7 +30,7 @@ LATE_ROUNDS = 5
 REMEMBERED_ROUNDS = 1000
 # The neighbours wait for this peer if they finish their steps earlier by more than this fraction of
 # this peer's time for its steps, and by more than LATE_S.
-LATE_SHARE = 0.5
+LATE_FRACTION = 0.5
 LATE_S = 2.0
 
 ALONE = "alone"
@@ -76,7 +76,7 @@ class Pace:
         early_s = result.early_s  # how much earlier half of the partners finished their steps
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
         # Steps delay a round by at most their own duration; the connection causes the rest.
-        is_late = min(early_s, local_s) > max(LATE_S, LATE_SHARE * local_s)
+        is_late = min(early_s, local_s) > max(LATE_S, LATE_FRACTION * local_s)
         self._late_rounds = self._late_rounds + 1 if is_late else 0
         # In rounds by the clock, a peer with few steps scales its update up, by at most
         # MAX_SCALE. At that limit, its records count less than those of the others.

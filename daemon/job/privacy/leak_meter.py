@@ -25,7 +25,7 @@ from learner.job.settings import Job
 from learner.protocol.messages import Attack, Attacked, Configured
 
 EVERY_ROUNDS = 10
-MAX_TIME_SHARE = 0.01
+MAX_TIME_FRACTION = 0.01
 RESULT = "privacy_meter"  # the key in the store
 
 
@@ -55,7 +55,7 @@ class LeakMeter(Meter):
             self._is_possible
             and not rests
             and number % EVERY_ROUNDS == 0
-            and since_last_s * MAX_TIME_SHARE >= self._cost_s
+            and since_last_s * MAX_TIME_FRACTION >= self._cost_s
         )
         return self._attack_message if self._is_due else None
 

@@ -89,10 +89,9 @@ class RoundCounter:
 
     def peers_to_follow(self) -> dict[str, int]:
         """Return the neighbours to whose round this peer has to jump, with their rounds."""
+        view = self._local.view
         own_state = self._local.train_state()
-        return self._local.view.peers_to_follow(
-            own_state, lead=self._exchange.lead, rounds=self._rounds
-        )
+        return view.peers_to_follow(own_state, lead=self._exchange.lead, rounds=self._rounds)
 
     def counts(self, partners: Sequence[str]) -> bool:
         """Whether the current round counts. If there are peers to follow, this peer jumps to their

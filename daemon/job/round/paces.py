@@ -32,7 +32,7 @@ class Paces:
         self._run = run
         # None in a job whose rounds have a fixed number of steps.
         self._own = OwnPace(job.training.round_s) if job.training.round_s else None
-        self._script_rounds = ScriptTurns()
+        self._script_turns = ScriptTurns()
 
     def effective_steps(self, number: int) -> int:
         """Return the effective steps of round `number`; 0 if no pace is known."""
@@ -54,7 +54,7 @@ class Paces:
         if self._own is None or not steps:
             return
         # `add` returns False for a script's first round, and for a round that was cut short.
-        if self._job.trains_script and not self._script_rounds.add(steps):
+        if self._job.trains_script and not self._script_turns.add(steps):
             return
         if pace := self._own.after(number, steps):
             self._notices.publish(PACE, pace, run=self._run)

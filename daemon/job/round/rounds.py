@@ -273,7 +273,7 @@ class Rounds:
             gathered.row,
             {peer: message.vectors for peer, message in gathered.received.items()},
             me=self._local.overlay.my_id,
-            unweighted=gathered.unweighted,
+            unweighted=gathered.unweighted_deltas,
             copies=gathered.copies,
             counts=counts,
             is_alone=not gathered.models

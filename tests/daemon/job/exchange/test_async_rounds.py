@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from daemon.job.exchange.interface import Trained
-from daemon.job.exchange.older_pairs import MAX_STEPS, MODEL_TO_AVERAGE
+from daemon.job.exchange.older_pairs import MAX_DELTAS, MODEL_TO_AVERAGE
 from daemon.job.state.messages import Paired
 from learner.job.settings import Algorithm, Gossip, Partition, Training
 from overlay.transfer.data_link import FetchFailed
@@ -157,7 +157,7 @@ async def test_opposite_steps_are_fetched_and_their_number_is_limited(peers, job
         monkeypatch.setattr(one.overlay, "fetch", fetch)
         for number in range(1000):
             exchange_of(one).on_note(IDS[1], Paired(one.progress.run, number))
-        await one.until(lambda: len(asked) == MAX_STEPS)
+        await one.until(lambda: len(asked) == MAX_DELTAS)
         trained = Trained(one.progress.position.round + 1, None, 0.0, is_cut_off=False)
         gathered = await exchange_of(one)._gather(trained)
-        assert gathered.unweighted == (bytearray(4),) * MAX_STEPS
+        assert gathered.unweighted_deltas == (bytearray(4),) * MAX_DELTAS

@@ -9,7 +9,7 @@ import trio
 from daemon.job.exchange.edges import ASK
 from daemon.job.exchange.interface import Setup
 from daemon.job.exchange.rounds import RoundExchange
-from daemon.job.exchange.slow_exchanges import SPAN
+from daemon.job.exchange.slow_exchanges import EXCHANGE_ROUNDS
 from daemon.job.state.messages import MIX, SLOW, Announce, Have, TrainState
 from learner.job.settings import Gossip, Job, Robust
 from learner.protocol.messages import Met
@@ -78,9 +78,11 @@ async def test_a_slow_site_mixes_in_every_round_while_all_wait_for_it(clock):
 
 async def test_a_slow_site_that_one_partner_leaves_out_exchanges_with_all_in_turn(clock):
     async with after_one_round() as site:
-        rounds = [await site.play(slow="a") for _ in range(4 * (SPAN + 1) + 1)]
+        rounds = [await site.play(slow="a") for _ in range(4 * (EXCHANGE_ROUNDS + 1) + 1)]
         assert not any(one.received for one in rounds)
-        assert max(one.waited_s for one in rounds) == pytest.approx(SLOW_S / SPAN, rel=0.1)
+        assert max(one.waited_s for one in rounds) == pytest.approx(
+            SLOW_S / EXCHANGE_ROUNDS, rel=0.1
+        )
         assert [peer for one in rounds for peer in one.exchanged][:4] == PEERS
 
 

@@ -1,6 +1,6 @@
 import pytest
 
-from daemon.job.monitors.evaluations import SHARE, Evaluations
+from daemon.job.monitors.evaluations import MAX_TIME_FRACTION, Evaluations
 from learner.job.settings import Training
 
 
@@ -21,7 +21,7 @@ def due_rounds(training, *, held_out, round_s, evaluation_s, local_s=None):
 def test_by_default_evaluations_take_a_small_share_of_the_time():
     training = Training(rounds=1000, local_steps=10)
     due, share = due_rounds(training, held_out=10_000, round_s=0.9, evaluation_s=6.4)
-    assert share <= SHARE + 0.01  # the last round is evaluated in any case
+    assert share <= MAX_TIME_FRACTION + 0.01  # the last round is evaluated in any case
     assert len(due) > 5
 
 
@@ -41,7 +41,7 @@ def test_a_cheap_evaluation_runs_in_every_round_after_the_first():
 def test_the_first_evaluation_waits_until_its_estimated_share_is_small():
     training = Training(rounds=100, local_steps=10)  # 320 samples a round of 1 s
     due, _ = due_rounds(training, held_out=3200, round_s=1.0, evaluation_s=6.0)
-    assert 100 < due[0] * 3 * SHARE * 20 < 500
+    assert 100 < due[0] * 3 * MAX_TIME_FRACTION * 20 < 500
     assert due[-1] == 100
 
 
@@ -64,4 +64,4 @@ def test_a_scripts_joint_model_gets_the_time_first(cost_s, min_points, min_compa
             policy.took(cost_s, number, comparisons_s=3 * cost_s if compared[-1] else None)
     assert len(compared) >= min_points
     assert sum(compared) >= min_compared
-    assert cost_s * (len(compared) + 3 * sum(compared)) <= SHARE * 1000 + 8 * cost_s
+    assert cost_s * (len(compared) + 3 * sum(compared)) <= MAX_TIME_FRACTION * 1000 + 8 * cost_s

@@ -55,7 +55,7 @@ async def test_a_scripts_best_model_says_on_which_records_it_was_chosen(
 async def test_a_script_finds_the_neighbour_that_pulls_the_wrong_way(
     peers, monkeypatch, gives_outputs
 ):
-    monkeypatch.setattr(evaluator, "SHARE", math.inf)  # compare in every round
+    monkeypatch.setattr(evaluator, "MAX_TIME_FRACTION", math.inf)  # compare in every round
     async with peers() as start:
         a, bob = await start("a"), await start("bob")
         await linked(a, bob)
