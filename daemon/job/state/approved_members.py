@@ -1,21 +1,12 @@
-"""Holds the list of members that this peer's owner has approved as partners in secure aggregation.
+"""The members that this peer's owner has approved for secure aggregation.
 
-With secure aggregation, a group of peers adds random *masks* to their model updates. The masks
-cancel in the sum, so only the sum is revealed. A peer takes part only if the group has a minimum
-number of members that its owner has approved. That number is called the *smallest group*.
-
-The list is needed because a member that may invite others can create any number of members, all
-controlled by one party. So a sum hides an update only among the members that its owner has
-approved.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *store* is the daemon's database on disk.
+An issuer can create any number of members, all controlled by one party. So a sum hides an update
+only among the members that its owner has approved. A peer takes part only if the sum group has a
+minimum number of them, the *smallest group*.
 
 Rules kept here:
-- each peer checks each group against its own approved members. Others may be in a sum, but do not
-  count for the smallest group;
+- each peer checks each sum group against its own approved members. Others may be in a sum, but do
+  not count for the smallest group;
 - an approval names its members. Only another approval changes them;
 - where the owner is not asked, the approval is *open* until this peer masks its first update: the
   members that train the job at that moment become the approved members;
@@ -145,7 +136,7 @@ class MemberApprovals:
 
 def able_to_sum(group: Group) -> frozenset[str]:
     """Return the live members that train, including this peer, except those whose release is known
-    to have no secure aggregation. `Group` is a job's view of the network, not the group of a sum.
+    to have no secure aggregation. `group` is the job's group.
     """
     older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
     older |= {conflict.peer for conflict in group.version_conflicts()}

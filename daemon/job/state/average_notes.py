@@ -1,17 +1,14 @@
-"""Defines the messages that members send each other during a call of `gossipd.average`, which
-computes a mean of tensors without a job (`daemon.averaging`).
+"""The notes that members exchange during a call of `gossipd.average` (`daemon.averaging`).
 
 The caller names each series of means by a *key*. Members that call with the same key first agree on
-a group, and then add up their tensors. These fields occur in several messages:
+a sum group, and then add up their tensors. These fields occur in several notes:
 - `key`: a digest of the caller's key.
 - `number`: how many means have been computed for this key before.
-- `layout`: a digest of the sender's description of its tensors (names, types and shapes).
-- `peers`: the only members that the sender's call admits; None admits all members.
+- `layout`: the digest of the layout of the sender's tensors.
 
-Three messages of `daemon.job.state.sum_notes` are reused. `GroupTerms` has a caller's conditions
-for a group, and `SumState` says how far it has got. `Ready` has its public key, its weight, and
-here exactly two `exponents`: in a masked call, its floats are below 2**exponents[0] in magnitude,
-and its integers below 2**exponents[1].
+The agreement reuses `GroupTerms`, `SumState` and `Ready` of `daemon.job.state.sum_notes`. Here,
+`Ready` has exactly two `exponents`: in a masked call, the sender's floats are below 2**exponents[0]
+in magnitude, and its integers below 2**exponents[1].
 """
 
 from __future__ import annotations
@@ -31,7 +28,7 @@ MAX_NAMED = 64
 Digest = Annotated[str, msgspec.Meta(max_length=32)]
 Number = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 PeerId = Annotated[str, msgspec.Meta(max_length=64)]
-# The `peers` of the sender's call, which also limit who may fetch the mean. None admits all.
+# The only members that the sender's call admits, and that may fetch the mean. None admits all.
 Named = Annotated[tuple[PeerId, ...], msgspec.Meta(max_length=MAX_NAMED)] | None
 
 

@@ -1,20 +1,16 @@
-"""Hides the members that are not sites of a closed study from that study's job.
+"""Hides the members that are not sites of a closed study (`study.closed`) from that study's job.
 
-A *study* is a job that lists the institutions that take part, its *sites*. If it is *closed*
-(`study.closed`), no other member may train it or learn anything about its runs (its trainings). A
-job sees the network through a `Group`, which has the members, the links and the mixing graph (who
-averages with whom). `ClosedGroup` wraps that `Group`.
-
-Other members stay in the network: they relay links, and pass on the job and the orders to pause or
-stop it. But in the wrapped member table, their flag `learner` ("this member trains") is false. So
-they are in no mixing graph, and no round waits for them. `daemon.job.state.gate` checks `admits`
-before any message about a run leaves this peer.
+These members may neither train the job nor learn anything about its runs. They stay in the network:
+they relay links, and pass on the job and the orders to pause or stop it. But `ClosedGroup` wraps
+the job's group, and shows them with the flag `learner` ("this member trains") set to false. So they
+are in no mixing graph, and no round waits for them. `daemon.job.state.gate` checks `admits` before
+any message about a run leaves this peer.
 
 Rules kept here:
 - the sites are those that the current job names, so the owner approves them together with the job;
 - a member belongs to a site by its certificate (`daemon.job.state.sites`);
-- the sites keep links among themselves, because other members do not get the sites' notices (signed
-  broadcasts), and cannot forward them.
+- the sites keep links among themselves, because other members do not get the sites' notices, and
+  cannot forward them.
 """
 
 from __future__ import annotations
@@ -62,7 +58,6 @@ class ClosedGroup:
 
     @property
     def my_id(self) -> str:
-        """This peer's id."""
         return self.whole.my_id
 
     @property
@@ -72,7 +67,6 @@ class ClosedGroup:
 
     @property
     def graph(self) -> Graph:
-        """The mixing graph."""
         return self.whole.graph
 
     @property

@@ -1,16 +1,7 @@
-"""Counts how much this peer has contributed to the model of the current run: rounds, training
-records and time.
+"""Counts how much this peer has contributed to the current run's model: rounds, records and time.
 
-The count is a `Tally`. `daemon.job.posting.provenance_keeper` turns it into a *statement*, which
-this peer signs and sends to all members. The statements of all sites together are the run's
-`Provenance`: the evidence of who trained the model, which reports and exports show.
-
-Terms:
-- a *run* is one training of a job. A run can *continue* the model of an earlier run;
-- a `Part` is one site's contribution. A run *inherits* the parts of the run that it continues;
-- a *gap* is a reason why the statements may not name every contributor: OLDER (an older release
-  took part), IMPORTED (the model came from a file) or MANY (too many sites to list);
-- the *learner* is the child process that trains, and the *store* is the daemon's database.
+The count is a `Tally`. `daemon.job.posting.provenance_keeper` stores it, and turns it into this
+peer's statement. `daemon.job.provenance` explains gaps and inherited parts.
 
 Rules kept here:
 - a round counts once, even if it is repeated without partners or after a crash;
@@ -106,7 +97,7 @@ class Kept(msgspec.Struct, kw_only=True):
     signed: dict[str, Signed] = {}
 
     def provenance(self, run: str) -> Provenance:
-        """Return the record, with its statements in the same order at every site."""
+        """Return the provenance, with its statements in the same order at every site."""
         return Provenance(
             run, self.model_sha256, tuple(signed for _, signed in sorted(self.signed.items()))
         )
@@ -149,9 +140,7 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
 
 
 class Contribution:
-    """Updates the tally as one job trains. `daemon.job.posting.provenance_keeper` stores and
-    publishes the tally.
-    """
+    """Updates the tally as one job trains."""
 
     def __init__(self, store: JobStore, sees_older: Callable[[], bool]) -> None:
         """`sees_older` returns whether a neighbour trains the run with a release that signs no
@@ -253,7 +242,7 @@ class Contribution:
             tally.last_round = number
 
     def on_round(self, seconds: float, *, has_mixed: bool) -> None:
-        """Count the duration of a round, or of the final averaging. `has_mixed` is true if a
+        """Count the duration of a round, or of the merge. `has_mixed` is true if a
         partner's model was averaged in.
         """
         if (tally := self.tally) is None:
@@ -290,7 +279,7 @@ class Contribution:
 
     def _on_received(self, tally: Tally) -> None:
         """Note that others' training is in the model. If a neighbour signs no statements, the
-        record cannot name it, which is the gap OLDER.
+        provenance cannot name it, which is the gap OLDER.
         """
         tally.has_received = True
         if OLDER not in tally.gaps and self._sees_older():

@@ -1,32 +1,20 @@
-"""Decides which messages of a job may leave this peer. The `Gate` is an allowlist that protects the
-owner's data.
+"""An allowlist of the messages of a job that may leave this peer, to protect the owner's data.
 
-There are three kinds of message:
-- a *blob* is a large payload that a neighbour fetches. It is allowed by the name of its *stream*;
-- a *note* is a small message to one neighbour. It is allowed by its class;
-- a *notice* is a signed note that is forwarded to all members. This peer's own notices are allowed
-  by their *topic*. A `NoticePage` is a batch of forwarded notices.
-
-Every note passes `LocalPeer.send`, and every blob of a run `LocalJob.provide`. Both ask the gate.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a run's *exchange* is the way in which its peers average their models, for example in the clear or
-  with secure aggregation.
+A blob is allowed by the name of its stream, a note by its class, and this peer's own notices by
+their topic. Every note passes `LocalPeer.send`, and every blob of a run `LocalJob.provide`. Both
+ask the `Gate`.
 
 Rules kept here:
-- a stream, note or topic is forbidden unless it is in ANY_JOB, or the exchange of the current run
-  declares it. So a new stream, note or topic reaches no peer until a developer has decided what it
-  reveals;
-- what an exchange declares is allowed only in its own run, and not in an earlier run that is still
-  ending;
+- a stream, note or topic is forbidden unless it is in ANY_JOB, or the current run's way to exchange
+  models declares it. So a new stream, note or topic reaches no peer until a developer has decided
+  what it reveals;
+- what a run declares is allowed only in that run, and not in an earlier run that is still ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
 - a `NoticePage` passes if each of its notices does. It must not contain this peer's own notices,
   because the owner's log of sent messages would miss them. `notice_transfer` asks the gate for each
   notice before it offers its id;
 - in a closed study, messages about a run go only from site to site. Other members get only the job
-  itself, and the orders of the member that submitted it (pause, stop, …).
+  itself, and the leader's orders.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
-"""Defines `Group`, the interface through which a job uses the peer-to-peer network (the *overlay*).
+"""The interface through which a job uses the overlay: members, links and the mixing graph.
 
-A group gives a job the member table, the links to neighbours, and the *mixing graph*, which says
-who averages models with whom. A `MemberEntry` is a member's entry in the member table. The members
-that train the group's job are called its *learners*.
-
-A network can run several jobs. The first job uses `overlay.runtime.Overlay` directly as its group.
-Each further job has a group from `daemon.job.added_group`.
+The first job uses `overlay.runtime.Overlay` directly as its `Group`. Each added job has one from
+`daemon.job.added_group`. Here, the members that train the job are called its *learners*.
 """
 
 from __future__ import annotations
@@ -27,7 +23,7 @@ from overlay.wire.messages import Offer
 class MemberTable(Protocol):
     """The member table, for reading; see `overlay.membership.table.Membership`."""
 
-    # This peer's own record.
+    # This peer's own entry.
     @property
     def me(self) -> MemberEntry: ...
     # A counter that grows with every change of the table.
@@ -38,11 +34,10 @@ class MemberTable(Protocol):
     def revocations(self) -> Revocations: ...
     @property
     def live_count(self) -> int: ...
-    # Whether a member is alive, or only suspected of having failed.
     def is_live(self, peer: str) -> bool: ...
     def get(self, peer: str) -> MemberEntry | None: ...
     def live(self) -> list[MemberEntry]: ...
-    # Return each member's record and state, also of those that are not live.
+    # Return each member's entry and state, also of those that are not live.
     def members(self) -> list[Member]: ...
 
 
@@ -90,7 +85,7 @@ class Group(Protocol):
     def version_conflicts(self) -> tuple[VersionConflict, ...]: ...
     # Return how many bytes were transferred so far.
     def traffic(self) -> Traffic: ...
-    # Send a small message to a neighbour. It is dropped if there is no link.
+    # The note is dropped if there is no link.
     def send_note(self, peer: str, body: bytes) -> None: ...
     # Choose the job's mixing graph.
     def set_topology(self, choice: Choice) -> None: ...
@@ -99,11 +94,11 @@ class Group(Protocol):
     # Keep the links of a second graph, which computes the exact average of all learners except
     # those in `but`. None removes that graph.
     def average_exactly(self, but: frozenset[str] | None) -> None: ...
-    # Send this peer's record to all members again. `part` claims a part of a shared data set.
+    # Send this peer's member entry to all members again. `part` claims a part of a shared data set.
     def describe_me(self, *, part: int = ...) -> None: ...
-    # Fetch a large payload, such as a model, from a neighbour. `scope`, `stream` and `version` name
-    # it. `check` raises FetchFailed if the neighbour's `Offer`, which describes the payload, does
-    # not fit. With `ahead`, the payload need not exist yet. Raises FetchFailed.
+    # Fetch a blob from a neighbour. `scope`, `stream` and `version` name it. `check` raises
+    # FetchFailed if the neighbour's `Offer`, which describes the blob, does not fit. With `ahead`,
+    # the blob need not exist yet. Raises FetchFailed.
     async def fetch(
         self,
         peer: str,

@@ -1,25 +1,10 @@
-"""Defines `LocalPeer`, the state that all tasks of one job share: this peer's progress, what the
-neighbours have reported, and the owner's decisions. Throughout `daemon.job`, it is called `local`.
+"""`LocalPeer`: this peer's progress in a job, its neighbours' reports, and its owner's decisions.
 
-Tasks do not call each other when this state changes. The writer calls `touch`, and each reader
-waits in a loop on `changed` or `news`, and then reads the state again.
+All tasks of the job share this state, and do not call each other when it changes. The writer calls
+`touch`, and each reader waits in a loop on `changed` or `news`, and then reads the state again.
 
-`LocalPeer` itself wakes these tasks, reports events, and sends messages to neighbours. Its parts
-have their own modules: `trainers` counts the members that train, `shared_metrics` decides which
-metrics neighbours get, and `outgoing` builds the state message.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *note* is a small message to one neighbour;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- a *closed* study exchanges models and results only among its sites;
-- a job's *author* is the member that has submitted it. An *order* is its command to all peers;
-- a *blob* is a large payload, such as a model, that a neighbour fetches from a named *stream*;
-- a *secure sum* adds the updates of several members, so that nobody sees a single update.
+`LocalPeer` itself wakes these tasks, reports events, and sends notes to neighbours. Its other parts
+have their own modules.
 """
 
 from __future__ import annotations
@@ -81,7 +66,7 @@ MAX_GATHER_S = 1.0  # the upper limit of that sleep; it also delays an owner's c
 
 class ReservedSteps(dict[str, PrivateSteps]):
     """The steps with differential privacy that running jobs will still take, by run. `lock` lets
-    one job at a time plan its steps.
+    one job at a time make its noise schedule.
     """
 
     def __init__(self) -> None:
@@ -153,7 +138,7 @@ class LocalPeer:
         # Who has paused or stopped the job at all peers, or '' (`daemon.job.posting.orders`).
         self.paused_for_all = ""
         self.stopped_for_all = ""
-        self.merges_for_all = False  # whether the author wants one model at the end
+        self.merges_for_all = False  # whether the leader wants one model at the end
         # What the members do in this run (`daemon.job.posting.member_watch`).
         self.members = Members()
         # By member: the number of the experiment in which a first round has waited in vain for that
@@ -165,9 +150,8 @@ class LocalPeer:
         self.notice_authors = 0  # how many members have notices in this job
         # By neighbour: the Trio time before which no job offers it more notices.
         self.next_offer_at: dict[str, float] = {}
-        # The bytes of this job's large payloads (blobs). A sent blob counts in full when it is
-        # handed to a link. A received message counts in the round that it belongs to, whenever it
-        # has arrived.
+        # The bytes of this job's blobs. A sent blob counts in full when it is handed to a link. A
+        # received message counts in the round that it belongs to, whenever it has arrived.
         self.bytes_sent = 0
         self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
@@ -195,7 +179,7 @@ class LocalPeer:
 
     @property
     def min_records(self) -> int:
-        """The minimum number of data records behind a metric that is shared; the owner sets it."""
+        """The owner's threshold for small cells."""
         return self.sharing.min_records
 
     def is_recipient(self, peer: str) -> bool:
@@ -220,7 +204,7 @@ class LocalPeer:
         await self._changed.park()
 
     async def news(self) -> None:
-        """Wait for *news*: any change except the routine messages of a round.
+        """Wait for any change except the routine messages of a round.
 
         Background tasks use this in place of `changed`, which would wake them several times a
         round. In a large network it returns a little later, so that one pass handles many
@@ -261,14 +245,13 @@ class LocalPeer:
         return f"{text} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else text
 
     def ends_with_merge(self, job: Job) -> bool:
-        """Whether the run ends with the *merge*, a last averaging that gives all peers the same
-        model. The job's settings or an order of its author can ask for it.
-        """
+        """Whether the run ends with the merge. The job's settings or the leader's order can ask for
+        it."""
         # An async job needs both the setting and the order. Older releases ignore the setting in
-        # that mode, and an author with such a release gives no order.
+        # that mode, and a leader with such a release gives no order.
         if job.training.mode == "async":
             return job.merges and self.merges_for_all
-        # The author's order matters only if the job's own setting does not ask for a merge.
+        # The leader's order matters only if the job's own setting does not ask for a merge.
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 
@@ -292,7 +275,6 @@ class LocalPeer:
         """
         if not self._may_send(peer, note):
             return
-        # Adapt the note to the neighbour's protocol version, log it, and send it.
         version = self.overlay.version_of(peer)
         if isinstance(note, TrainState):
             note = note.for_version(version)
@@ -326,12 +308,12 @@ class LocalPeer:
         return not isinstance(note, Shared) or peer in self.greeted_by
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
-        """Enter a payload that a member has fetched into the owner's log of sent messages.
+        """Enter a blob that a member has fetched into the owner's log of sent messages.
 
         A fetched model has the weights of that moment, so it may include steps of the round after
         `blob.version`.
         """
-        # A stream's first word names the kind of payload.
+        # A stream's first word names the kind of blob.
         what = stream.partition(" ")[0]
         progress = self.progress
         # For a model: the last round whose steps it may include.
@@ -345,7 +327,7 @@ class LocalPeer:
         model or the data.
         """
         progress = self.progress
-        is_author = not progress.author  # the author's name is '' if it is this peer
+        is_author = not progress.author  # the leader's name is '' if it is this peer
         what = revealed_by(note, self.overlay.my_id, is_author=is_author)
         if what is not None:
             self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)

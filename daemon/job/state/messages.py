@@ -1,26 +1,7 @@
-"""Defines the messages about jobs and training that two neighbours send each other.
+"""The notes about jobs and training that two neighbours send each other over their control link.
 
-The overlay transports them over the control link as opaque *notes*. Jobs and notices are forwarded
-from peer to peer. All other messages are only for direct neighbours. Models are too large for a
-note: a note only says that a model "can be fetched", and the receiver then downloads it.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- the *joint model* is a model of which all peers hold an identical copy;
-- a *preparation* is a numbered version of the code that turns files into the model's inputs
-  (`gossipd.inputs.preparation`);
-- a model's *body* is its frozen weights, which training does not change;
-- a *round's message* is the model or update that a peer offers in that round. It is not a note.
+Jobs and notices are forwarded from peer to peer. All other notes are only for direct neighbours.
+Models are too large for a note: a note only says that a model can be fetched.
 
 Each class is one kind of note, and its `tag` names it on the wire. `since(N)` marks a field that
 exists from protocol version N on. A note comes from another machine, so each `__post_init__` checks
@@ -127,8 +108,8 @@ class TrainState(Packed, frozen=True, tag="train"):
       `starting`, it refers to the model that is being loaded.
     - `company`: the recent mean number of peers that train together with the sender, including
       itself (`network_splits`); 0 if it is not sent.
-    - `is_spent`: in a job with a joint model, true if the sender adds no more updates, because its
-      script has ended or its privacy budget is used up.
+    - `is_spent`: with an all-or-nothing exchange, true if the sender adds no more updates, because
+      its script has ended or its privacy budget is used up.
 
     The model:
     - `layout`: the digest of the model's layout. `layout_text` describes the layout for display.
@@ -141,10 +122,10 @@ class TrainState(Packed, frozen=True, tag="train"):
       meaning of the inputs; '' if there is nothing to compare. It begins with LENIENT in runs that
       started before peers compared this digest.
     - `meaning`: a script's entries of that kind, one by one (`learner.protocol.tensors`), or ''.
-    - `preparation`: the version of the sender's data preprocessing; 0 while it is not known.
+    - `preparation`: the version of the sender's preparation; 0 while it is not known.
     - `depends_on_preparation`: whether another version would give other inputs; None if it is not
       sent.
-    - `has_converted_colours`: whether preprocessing versions 2 and 3 give different pixels.
+    - `has_converted_colours`: whether preparations 2 and 3 give different pixels.
 
     The start:
     - `fetched_bytes`: in the state `bootstrapping`, how much of the model the sender has
@@ -273,7 +254,7 @@ NOTHING = ""
 
 
 class Announce(Packed, frozen=True, tag="round"):
-    """Announces that the sender's message (its model or update) of round `round` can be fetched.
+    """Announces that the sender's message of round `round` can be fetched.
 
     - `pair`: MIX if the receiver is to mix the message. SLOW if their connection is too slow for a
       round, so that they do not wait for each other. NOTHING if the receiver is not a partner in
@@ -345,11 +326,9 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     """The sender's measurements and state, from which the peers compute the plan for exchange
     number `round` (`exchange.planner`). Since PLANS_SINCE.
 
-    A *turn* is the local training between two exchanges.
-
     - `span`: how many rounds the sender's turn covers.
     - `overlap`: how many steps the sender will take during the exchange.
-    - `base`: the digest of the sender's joint model, or ''.
+    - `base`: the digest of the sender's joint model, which is the reference of its changes; or ''.
     - `group`: a digest of the sender and its partners.
     - `steps_s`: the seconds that the steps of one round take; 0 without steps.
     - `work_s`: the seconds for encoding and mixing a message that holds only the model's changes.
@@ -480,9 +459,8 @@ class Shared(Packed, frozen=True, tag="shared"):
 
 
 class Notice(Packed, frozen=True, tag="notice"):
-    """A member's signed statement to all other members on a topic (`daemon.job.state.topics`),
-    passed on by neighbours. `run` is the run that it concerns, '' for none. Since protocol version
-    13."""
+    """A notice on a topic of `daemon.job.state.topics`, which neighbours pass on. `run` is the run
+    that it concerns, '' for none. Since protocol version 13."""
 
     peer: str
     topic: str
@@ -558,8 +536,8 @@ class NoticePage(Packed, frozen=True, tag="notices!"):
 
 
 class InJob(Packed, frozen=True, tag="in"):
-    """An envelope for a note about an *added* job, which runs beside the network's first job. `job`
-    is that job's id, and `body` is the encoded note. Since JOBS_SINCE.
+    """An envelope for a note about an added job. `job` is that job's id, and `body` is the encoded
+    note. Since JOBS_SINCE.
     """
 
     job: str

@@ -1,12 +1,7 @@
-"""Describes a collapse of the model, which `monitors.collapse` detects. A *drop* is a sudden change
-for the worse in one metric. This module stores drops, and words the warning for the owner.
+"""Stores sudden *drops* of a metric, which show a collapse of the model, and words their warning.
 
-Drops are stored, because a collapse may be older than the rounds that are read after a restart.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- *held-out* records are used for evaluation, and not for training;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+`daemon.job.monitors.collapse` detects them. They are stored because a collapse may be older than
+the rounds that are read after a restart.
 """
 
 from __future__ import annotations

@@ -1,19 +1,7 @@
-"""Keeps what the neighbours have reported about their training, in the class `View`
-(`LocalPeer.view`).
+"""What the neighbours have reported about their training (`LocalPeer.view`).
 
-From these reports it finds three kinds of neighbour:
-- *partners*, with whose models this peer averages (*mixes*) its own model in a round;
-- *leaders*, which are in such a different round that this peer has to jump to their round;
-- *donors*, which can give this peer a trained model.
-
-A neighbour reports its `TrainState`, and *announces* each round: it says that its message (its
-model or update) of that round can be fetched. A *run* is one training of a job. The *merge* is the
-averaging after the last round. The *learner* is the process that trains.
-
-An announcement's `pair` is MIX if the sender has chosen the receiver as a partner, SLOW if their
-connection is too slow for a round, and NOTHING otherwise. A state's `life` is its phase, such as
-STARTING or TRAINING. It `is_active` if the neighbour will do its next round, and `gives_model` if
-others can start from its model. Two states *fit* if their models can be mixed.
+Each neighbour reports its `TrainState`, and announces each round. From these reports, `View` finds
+this peer's partners, its peers to follow, and its donors.
 
 No tasks; the clock is an argument. Rules kept here:
 - each peer chooses its partners once per round and tells them. A message is mixed only if its
@@ -416,8 +404,8 @@ class View:
         )
 
     def prepare_otherwise(self, own_state: TrainState) -> dict[str, int]:
-        """Return the neighbours of this run that use an incompatible version of data preprocessing,
-        with that version. Their models are not mixed.
+        """Return the neighbours of this run whose preparation is incompatible, each with its
+        version. Their models are not mixed.
         """
         return {
             peer: state.preparation
@@ -465,8 +453,8 @@ class View:
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
     def peers_to_follow(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
-        """Return the leaders, each with its round (see `network_splits`). `rounds` is the job's
-        total number of rounds.
+        """Return the peers to follow, each with its round (see `network_splits`). `rounds` is the
+        job's total number of rounds.
         """
         peers_to_follow = {}
         for peer, neighbour in sorted(self._neighbours.items()):

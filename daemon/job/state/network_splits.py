@@ -1,9 +1,6 @@
-"""Decides with which round a peer continues after a network split. The groups on both sides have
-trained on, so they may be in different rounds. Without I/O.
+"""Decides with which round a peer continues after a network split. Without I/O.
 
-In a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of some
-other peers, its *partners*. A *run* is one training of a job, and each submission of a job starts a
-new run.
+The groups of peers on both sides have trained on, so they may be in different rounds.
 
 Rules kept here and in `daemon.job.round.counter`:
 - a round counts as completed only if this peer had partners in it, or skipped a stalled partner, or

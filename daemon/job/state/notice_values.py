@@ -1,8 +1,4 @@
-"""Defines the values that notices carry, each with a codec that converts it to and from text.
-
-A *notice* is a member's signed message to all other members. Its content is a text.
-`daemon.job.state.topics` says which topic of notices uses which codec. A *run* is one training of a
-job, and a *site* is an institution that takes part in a study.
+"""The values that notices carry, each with a codec that converts it to and from text.
 
 The texts are released formats, so they must not change. A notice comes from another member, which
 may be Byzantine or run a later release, so every `decode` checks its text.
@@ -38,8 +34,8 @@ TEXT: Codec[str] = Codec(str, str)
 YES: Codec[bool] = Codec(lambda is_true: "yes" if is_true else "", bool)
 # Statistics of a table's numeric columns.
 SCALES: Codec[scales.Figures] = Codec(json.dumps, scales.read)
-# By site: when its ticket (its invitation to the network) expires, or a mark that the site has
-# joined (`daemon.site_tickets`).
+# By site: when its ticket expires, or a value that says that the site has joined
+# (`daemon.site_tickets`).
 TICKETS: Codec[dict[str, int]] = Codec(
     lambda tickets: json.dumps(tickets, sort_keys=True, ensure_ascii=False),
     lambda text: msgspec.json.decode(text, type=dict[str, int]),
@@ -142,9 +138,7 @@ READY_FLAGS = Codec(ReadyFlags.encode, ReadyFlags.decode)
 
 @dataclass(frozen=True, slots=True)
 class Program:
-    """The release of gossipd that a member runs, with the member's SWIM incarnation number at that
-    time.
-    """
+    """The release of gossipd that a member runs, with its incarnation at that time."""
 
     release: str
     incarnation: int

@@ -1,11 +1,7 @@
-"""Builds the state message that this peer sends to its neighbours, and tells what an outgoing
-message reveals about this peer's model or data.
+"""Builds this peer's `TrainState`, and tells what an outgoing note reveals of its model or data.
 
-A *note* is a small message to one neighbour. The functions have no I/O: `LocalPeer.send` sends the
-notes, and enters those that reveal something into the owner's log of what was sent (`SentLog`).
-
-The *learner* is the daemon's child process that holds the model and runs PyTorch. A *notice* is a
-member's signed message to all other members, on a named *topic*.
+The functions have no I/O: `LocalPeer.send` sends the notes, and enters those that reveal something
+into the owner's log of what was sent (`SentLog`).
 """
 
 from __future__ import annotations
@@ -84,7 +80,7 @@ def revealed_by(note: Note, me: str, *, is_author: bool) -> str | None:
     match note:
         case Shared():
             return "metrics"
-        # In the averaging after the last round, peers compare a few numbers from their models.
+        # In the merge, peers compare a few numbers from their models.
         case MergeStep():
             return "sketch"
         case Notice() if has_own_metrics(note, me):

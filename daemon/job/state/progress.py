@@ -1,22 +1,8 @@
-"""Defines `Progress`: how far one job has got at this peer, and what is wrong with it.
+"""`Progress`: how far one job has got at this peer, and what is wrong with it.
 
-The control API, the exported metrics and the state messages to neighbours all read it. `Progress`
-consists of small dataclasses. Each field is written by only one module, which the docstring of its
-class names. `Progress.begin_run` replaces these dataclasses when a new run begins.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a *base* is a pretrained model that a job builds on;
-- the *constant answer* is a baseline that ignores the inputs: it predicts the class frequencies, or
-  the mean;
-- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
-  update;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- *held-out* records are used for evaluation, and not for training;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+The control API, the exported metrics and the state messages to neighbours all read it. It consists
+of small dataclasses. Each field is written by only one module, which the docstring of its class
+names.
 """
 
 from __future__ import annotations
@@ -121,7 +107,7 @@ class LoadedData:
     """The data that the learner has loaded. Written by `configuration`, and `samples` by `work`."""
 
     samples: int = 0  # The number of training records. A script can change it in any round.
-    # The number of held-out groups (a group is one person's records); 0 if it is not known.
+    # The number of held-out groups of records; 0 if it is not known.
     held_out: int = 0
     notes: tuple[str, ...] = ()  # remarks about the data, for the owner
     fingerprint: str = ""  # a hash of this peer's records; it is never sent
@@ -234,7 +220,7 @@ class Progress:
     """The state of one job at this peer. Accuracies are fractions, times are in seconds."""
 
     run: str = ""  # the name of the job's run
-    author: str = ""  # the name of the job's author, '' for this peer's owner
+    author: str = ""  # the leader's name, '' if this peer is the leader
     status: Status = field(default_factory=lambda: Status(State.IDLE))  # see `daemon.job.life`
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
@@ -244,7 +230,7 @@ class Progress:
     # Each new learner sets these.
     learner_pid: int | None = None
     is_ready: bool = False  # whether it has loaded its data and model
-    part: int | None = None  # the index of this peer's shard of a partitioned data set
+    part: int | None = None  # the index of this peer's part of the data set
     # Whether the job uses differential privacy. Then no peer gets even a rounded number of samples.
     is_private: bool = False
 

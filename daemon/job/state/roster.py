@@ -1,9 +1,6 @@
-"""Defines the roster of a study: the list of its sites, each with its standing (ready, away, not
-approved, …).
+"""A study's roster, with each site's standing: ready, away, not approved and so on.
 
-A *study* is a training job that names the institutions that take part, its *sites*. Each site runs
-one member of the network. `daemon.job.posting.readiness` builds the roster. The job's status and
-the peer's web page show it.
+`daemon.job.posting.readiness` builds it. The job's status and the page show it.
 """
 
 from __future__ import annotations

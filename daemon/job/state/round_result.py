@@ -1,17 +1,6 @@
-"""Defines `RoundResult`, the metrics of one round of training. The monitors (`daemon.job.monitors`)
-check them, the database keeps them, and the control API reports them.
+"""`RoundResult`: the metrics of one round, for the monitors, the store and the control API.
 
 A field's name is its key in stored rows and in the event `train.round`, so no field may be renamed.
-
-Terms:
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
-- *held-out* records are used for evaluation, and not for training.
 """
 
 from __future__ import annotations
@@ -53,7 +42,7 @@ class RoundResult:
     reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
     # The held-out records are split into two halves. `choosing` has the metrics on the half that
     # selects the best model, and `reporting` the metrics on the other half. Each has the accuracy,
-    # the loss, the metric `training.best_by`, and the number of `groups` (persons). With too few
+    # the loss, the metric `training.best_by`, and the number of `groups` of records. With too few
     # records to split, `choosing` is empty and `reporting` covers all records. Both are None if a
     # script reports only numbers.
     choosing: Mapping[str, float | None] | None = None

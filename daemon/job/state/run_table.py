@@ -1,16 +1,12 @@
-"""Stores the table of the runs that training scripts have trained at this peer in one job.
+"""Stores the table of the runs that scripts have trained at this peer in one job.
 
-A *script* is a user's own PyTorch program that trains through gossipd. Each row of the table is one
-training by that script, such as one fold, and is called a *run* here. Each submission of the job is
-a *version*, with an id. A run usually has one version, but an unfinished run can go on under later
-ones. (The API and other modules say `run` for a version's id.)
-
-The daemon's database, the *store*, has three kinds of entries for this:
+Each row is one run, such as one fold. A run usually has one version, but an unfinished run can go
+on under later ones. The store has three kinds of entries for this:
 - the list of all `Row`s. Rows are only appended, so a run's number stays;
 - the job of each version, under its id;
 - each ended run's `Outcome`, under the id of its first version.
 
-All commands, API methods and web pages read these entries, which outlive the run's checkpoints.
+All commands, API methods and pages read these entries, which outlive the run's checkpoints.
 Values that could not be written because the disk was full are kept in memory, and written as soon
 as there is room.
 """
@@ -87,7 +83,7 @@ class Outcome(msgspec.Struct, kw_only=True):
     shared_sha256: str = ""
     shared_ranges: tuple[tuple[int, int], ...] = ()
     is_saved: bool = True  # whether its checkpoint was written
-    # The number of held-out groups (persons) behind `last`, followed by the number in each class.
+    # The number of held-out groups of records behind `last`, followed by the number in each class.
     counts: tuple[int, ...] = ()
     # The names of the `metrics` that the script reported after the end.
     reported: tuple[str, ...] = ()
@@ -173,8 +169,8 @@ class RunTable:
 
 
 def is_in_table(job: Job) -> bool:
-    """Whether the job's runs are listed in the table. The runs of a study that computes statistics
-    over all sites are not: their results are stored elsewhere.
+    """Whether the job's runs are listed in the table. The runs of a study with totals are not:
+    their results are stored elsewhere.
     """
     return job.trains_script and job.trains and not has_totals(job)
 

@@ -1,9 +1,7 @@
 """Sends this peer's accuracy and training loss to its neighbours, within the owner's limits.
 
-A metric that is computed from few data records can reveal these records. So a metric is withheld
-unless it is computed from at least `min_records` groups of records. A *group* is all records of one
-person. The *owner* is the person who runs this peer, and a *script* is a user's own training
-program.
+A metric that is computed from few records can reveal them. So a metric is withheld unless it rests
+on at least `min_records` groups of records.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Holds the number of training records of each site, and computes mixing weights from them.
-`daemon.job.posting.sizes` collects the numbers, in jobs that need them.
+"""Each site's number of training records, and the mixing weights that follow from them.
 
-A *site* is a member that trains, and a *record* is one training example. *Mixing weights* are the
-weights with which a peer averages its own model and the models of its partners. A `Row` is this
-peer's row of the mixing matrix, before the numbers of records are considered.
+Here, every member that trains counts as a site. `daemon.job.posting.sizes` collects the numbers, in
+jobs that need them. A `Row` is this peer's row of the mixing matrix, before they are considered.
 
 Peer i has n_i records, and v_i (`around`) is the sum over i and its partners. It gives partner j
 the weight n_j / max(v_i, v_j), and keeps the rest. These Metropolis–Hastings weights preserve the

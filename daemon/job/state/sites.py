@@ -1,20 +1,11 @@
-"""Tracks which member stands for which site. A *site* is an institution in a study. Its member (a
-daemon with a key) may be replaced over time, and the site stays the same.
-
-Terms:
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- an *issuer* is a member that may invite others and sign their certificates;
-- a *ticket* is a secret text with which a new peer joins the network;
-- the *store* is the daemon's database on disk;
-- the *member table* (`overlay.members`) has each member's signed entry, a `MemberEntry`. An entry's
-  `chain` is the member's certificate chain, which is empty in a network without certificates;
-- a member's id is derived from its key. A new key revokes the old id, and names its *successor*.
+"""Tracks which member stands for which site. A site stays the same when its member is replaced.
 
 Rules kept here:
 - a member's site is in its certificate, so only an issuer can give it. A network without
   certificates trusts every peer, and there a member stands for the site that has its name;
 - a site's member is remembered however long it is away, although the member table forgets it;
-- a member that changes its key keeps its site, and a revoked one loses it.
+- a member that changes its key gets a new id, which its revocation names as the *successor*. The
+  successor keeps the site. Any other revoked member loses it.
 """
 
 from __future__ import annotations
@@ -71,8 +62,7 @@ class Sites:
         return site_of(entry.chain) if entry is not None else ""
 
     def ever_of(self, peer: str) -> str:
-        """Return a member's site like `of`, also for a former member that the member table has
-        forgotten."""
+        """Return a member's site like `of`, also after its revocation or a change of its key."""
         return self.of(peer) or self._former.get(peer, "")
 
     def held(self) -> list[str]:

@@ -1,10 +1,8 @@
-"""Reads from the store how much privacy budget (ε) has been spent. The privacy ledger needs this,
-and so does the check whether an approval may move to a new run.
+"""Reads from the store how much ε has been spent.
 
-ε is the budget of differential privacy. A *run* is one training of a job, and the *store* is the
-daemon's database. The *ledger* (`daemon.job.privacy.ledger`) adds up the ε of all runs. The
-*owner*, who runs this peer, approves a private job for one run. The approval moves to a new run
-only if no ε was spent.
+`daemon.job.privacy.ledger` needs this to add up the ε of all runs. An approval needs it too: the
+owner approves a private job for one run, and the approval moves to a new run only if no ε was
+spent.
 """
 
 from __future__ import annotations

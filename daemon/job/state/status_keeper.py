@@ -2,7 +2,7 @@
 
 The status is a state, such as "training", with a reason for the owner. `daemon.job.life.status_of`
 computes it from four inputs:
-- the *obstacle*: why no learner (the process that trains) is started;
+- the *obstacle*: why no learner is started;
 - the *failure*: the error with which the last learner ended;
 - the *pause*: who has paused the training;
 - the *activity*: what the training task is doing now.
@@ -24,8 +24,7 @@ Rules kept here:
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
   and clients must not see the outer activities pass by;
 - a failure is forgotten once another status has replaced it;
-- a new run (a new submission of the job) clears all inputs, so the tasks of the old run cannot show
-  their activities any more.
+- a new run clears all inputs, so the tasks of the old run cannot show their activities any more.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""Defines the messages (*notes*) with which members agree on the group for a secure sum
-(`daemon.job.sums.agreement`).
+"""The notes with which members agree on a sum group (`daemon.job.sums.agreement`).
 
-In a secure sum, each member adds random *masks* to its model update. The masks cancel in the sum of
-the whole group, so all members must agree on exactly who is in the group. Each member adds up one
-*slice* of the vector for all. The *joint* model is the one model that all members of such a job
-share. `run` names one training of a job.
+The masks cancel only in the sum of the whole group, so all members must agree on exactly who is in
+it.
 
 Each note tells a state, not a change, and replaces the sender's last note of its kind. So a note
 that was lost with a link is simply sent again. `GroupTerms` change rarely; a `SumState` changes

@@ -1,11 +1,6 @@
-"""Adds up how a run's training time is spent, and finds the bottleneck (the `Limit`), so that the
-status can tell the user. This module does no I/O.
+"""Adds up how a run's time is spent, and finds the bottleneck (`Limit`) for the status. No I/O.
 
-A *run* is one training of a job. It consists of *rounds* of local training steps. After a round,
-peers *exchange* and average their models. On slow connections, a *plan* can compress the messages,
-and let one exchange cover several rounds.
-
-A round's time has four parts: training *steps*, waiting for other peers' training, waiting for
+A round's time has four parts: training steps, waiting for other peers' training, waiting for
 transfers, and this peer's other work, such as averaging and evaluating.
 
 Rules kept here:
@@ -118,8 +113,8 @@ class TimeUse:
         """The typical plan: the median of the last KEPT plans; None if there was no plan.
 
         The median ignores single exchanges with an unusual plan, such as the last exchange of a
-        run. Plans are ordered by their rounds per exchange, then by the steps that overlap with the
-        transfer, then by the bits per value.
+        run. Plans are ordered by their rounds per exchange, then by their overlap, then by the bits
+        per value.
         """
         plans = sorted(
             filter(None, self._plans),
@@ -133,7 +128,7 @@ class TimeUse:
         time.
         """
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
-        # The *merge* is the averaging after the last round. Only its bytes count.
+        # Of the merge, only the bytes count.
         if not result.is_merge:
             self._plans.append(result.plan)
             self.plan = result.plan

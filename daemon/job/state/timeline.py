@@ -1,10 +1,8 @@
-"""Defines the callbacks with which a job helps to detect that this peer was restored from a
-snapshot.
+"""The callbacks with which a job helps to detect that this peer was restored from a snapshot.
 
-When a disk or virtual machine is restored from a snapshot, the daemon's database (the *store*) goes
-back in time, and may lose decisions of the peer's owner. `daemon.snapshots` detects this when
-neighbours return something that this peer has signed, but no longer knows. It implements these
-callbacks.
+When a disk or virtual machine is restored, the store goes back in time, and may lose the owner's
+decisions. `daemon.snapshots` detects this when neighbours return something that this peer has
+signed, but no longer knows. It implements these callbacks.
 """
 
 from __future__ import annotations
@@ -22,7 +20,7 @@ class Timeline:
     - `mark`: call it after a change that a snapshot must not undo unnoticed.
     - `on_unknown_word`: call it when a neighbour has something that this peer signed and the store
       does not know. Its argument is the Unix time of the signature.
-    - `on_unknown_notice`: the same for a notice (a signed message to all members).
+    - `on_unknown_notice`: the same for a notice.
     """
 
     mark: Callable[[], None]

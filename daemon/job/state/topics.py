@@ -1,20 +1,8 @@
-"""Declares the topics of notices, which are signed messages to all members
-(`daemon.job.posting.notices`). Each topic says which values it carries, whether it is stored, and
-what it reveals.
+"""Declares each topic of notices: which values it carries, whether it is stored, what it reveals.
 
 A topic is declared here and nowhere else. No notice on an undeclared topic may leave this peer
 (`daemon.job.state.gate`). If the type of a topic's values is defined in a module that cannot be
 imported here, the topic is declared as text, and that module adds the codec (`Topic.with_codec`).
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- an *issuer* is a member that may invite others and sign their certificates;
-- a network has a *first* job, and can have *added* jobs that run beside it.
 """
 
 from __future__ import annotations
@@ -86,7 +74,7 @@ RESULTS = _declare("results", TEXT, is_stored=True, reveals_metrics=True)
 END = _declare("end", values.LAST_ROUND, is_stored=True, reveals_metrics=True)
 # How many training records a member has.
 RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metrics=True)
-# How much a member has trained in a run. These statements are the evidence of who made the model.
+# How much a member has trained in a run, for the run's provenance.
 STATEMENT = _declare(
     statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_metrics=True
 )
@@ -107,7 +95,7 @@ PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).
 REASON = _declare("reason", TEXT)
 SLOW = _declare("slow", TEXT)
-# An author's order to all peers, and the order to end with one model.
+# The leader's order to all peers, and the order to end with one model.
 ORDER = _declare("order", TEXT, is_stored=True)
 MERGE = _declare("merge", TEXT, is_stored=True, needs_exchange=True)
 # Which settings of a job for scripts gossipd has chosen, and why the algorithm is not scaffold.
@@ -117,8 +105,8 @@ SCRIPT = _declare("script", TEXT)
 STARTING = "starting"  # its text while a script of `gossipd run` has not found its run yet
 # The settings of the leader's optimizer, or those in which a member's differs from it.
 OPTIMIZER = _declare("optimizer", values.json_codec(dict[str, str]), reveals_metrics=True)
-# The network's signing key, encrypted for the members that keep a copy (the deputies), and a
-# deputy's confirmation that it has the key.
+# The network's signing key, encrypted for the deputies, and a deputy's confirmation that it has the
+# key.
 DEPUTIES = _declare("deputies", values.SEALED_KEYS, is_stored=True)
 DEPUTY = _declare("deputy", values.YES)
 # Which added jobs a member trains.

@@ -1,15 +1,9 @@
 """Counts the members that train a job, or could train it.
 
-A *learner* here is a member whose member record says that it has a learner process for the job. A
+A *learner* here is a member whose member entry says that it has a learner process for the job. A
 *trainer* is a live learner that trains now or will soon. The counts combine three sources: the
 member table, the states that neighbours send (`View`), and the notices of all members (`Members`).
 Nothing is cached, so each answer is current.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *base* is a pretrained model that a job builds on.
 """
 
 from __future__ import annotations
@@ -53,8 +47,8 @@ class Trainers:
         """Estimate the live members that train or will train soon, including this peer.
 
         A neighbour counts if its learner is ready. Other members and blocked neighbours count if
-        their member record says that they have a learner, and their protocol version is supported,
-        but not while they prepare their records for a pretrained base.
+        they are learners and their protocol version is supported, but not while they prepare their
+        records for a base.
         """
         links = self._overlay.links
         return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
@@ -104,9 +98,8 @@ class Trainers:
         return state is not None and state.run == self._progress.run and self._view.is_ready(peer)
 
     def has_older_neighbour(self) -> bool:
-        """Whether a neighbour has this run's model, but runs a release too old to sign a statement
-        about its contribution.
-        """
+        """Whether a neighbour has this run's model, but runs a release too old to sign a
+        statement."""
         return any(
             peer in self._overlay.links
             and self._overlay.version_of(peer) < STATEMENTS_SINCE

@@ -1,9 +1,6 @@
-"""Counts the problems with each neighbour's messages, and keeps the list of peers that the owner
-has blocked. A message is *refused* if it is malformed, and *rejected* if the robust
-(Byzantine-tolerant) rule leaves it out.
+"""Counts the problems with each neighbour's messages, and keeps the peers that the owner blocks.
 
-The *owner* is the person or organization that runs a peer. In a *round*, a peer trains on its own
-data and then averages (*mixes*) its model with those of some other peers, its *partners*.
+A message is *refused* if it is malformed, and *rejected* if the robust rule leaves it out.
 
 Rules kept here:
 - refusals and rejections are counted and reported, but they do not block a peer. Only the owner

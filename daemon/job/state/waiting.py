@@ -1,4 +1,4 @@
-"""Decides how long a round waits for its partners' messages, from the progress of their transfers.
+"""Decides how long a round waits for its partners' messages, from their transfers' progress.
 
 This module does no I/O. Times are arguments, in seconds.
 
@@ -9,13 +9,6 @@ Rules kept here:
 - a round does not wait for a transfer that has stalled;
 - Byzantine peers may delay on purpose, so if b partners may be Byzantine, the b slowest partners
   cannot extend a round at will.
-
-Terms:
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- the *merge* is the averaging after the last round, which gives all peers the same model.
 """
 
 from __future__ import annotations

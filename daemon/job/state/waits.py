@@ -1,9 +1,7 @@
-"""Measures how long this peer waits for other peers, and for which ones, so that the status can
-name those that slow a run down. Without I/O; the time is an argument.
+"""Measures how long this peer waits for which peers, so that the status can name the slow ones.
 
-A *run* is one training of a job. In each of its *rounds*, a peer trains, and then waits for the
-models of its *partners*. It waits first for a partner to finish training, and then for the
-transfer.
+A round waits first for a partner to finish training, and then for the transfer. This module does no
+I/O; the time is an argument.
 """
 
 from __future__ import annotations
