@@ -1,20 +1,14 @@
-"""Writes into an exported model file who has trained the model, signs the file, and verifies such
-files. Each *site* (a member that trained) has signed a *statement* about its part. All statements
-of a training run are its *record*, also called its provenance (`statements`). The signature over
-the whole file is called its *seal*.
+"""Writes a run's provenance into an exported model file, signs the file, and verifies such files.
 
 The file stays plain safetensors. Its metadata get two more keys:
 
-- `gossipd.seal`, the first key of the header: the SHA-256 of the file with zeros in place of the
-  seal, followed by the exporter's signature of that hash, as hex digits. So no byte can change
-  unnoticed;
-- `gossipd.record`: the sites' signed statements, and the certificates with which to check them.
+- `gossipd.seal`, the first key of the header, has the *seal*: the SHA-256 of the file with zeros in
+  place of the seal, followed by the exporter's signature of that hash, as hex digits. So no byte
+  can change unnoticed;
+- `gossipd.record` has the sites' signed statements, and the certificates with which to check them.
 
 The certificates need not be valid any more: a model outlives its network. A seal has no time, so
 equal models give equal files.
-
-The *authority* is the network's root certificate. A *chain* is a member's certificate chain.
-`signer.word(purpose, fields)` signs the fields, and returns the signer's chain and the signature.
 """
 
 from __future__ import annotations
@@ -115,9 +109,9 @@ class Verified:
 
 
 def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
-    """Put a record into an exported file and sign it, atomically. Returns the file's size in bytes.
-    Raises OSError, and ValueError for a file that is not safetensors."""
-    # Sign an empty statement, only to get this peer's certificate chain.
+    """Put a provenance into an exported file and sign it, atomically. Returns the file's size in
+    bytes. Raises OSError, and ValueError for a file that is not safetensors."""
+    # `word` returns this peer's chain and a signature. Sign no fields, only to get the chain.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
         FORMAT, signer.authority, chain, provenance.run, provenance.model_sha256, provenance.signed
@@ -161,7 +155,8 @@ def verify(path: Path) -> Verified:
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:
-            # Step 2: read the record, and check the signatures of the sites and of the exporter.
+            # Step 2: read the provenance, and check the signatures of the sites and of the
+            # exporter.
             file.seek(0)
             header = _header(file)
             text = header.pop(METADATA)[RECORD]
@@ -189,7 +184,7 @@ def _check(enclosed: Enclosed, digest: str, signature: bytes) -> tuple[str, Cert
         return "", None
     network = id_of_key(authority_key(enclosed.authority))
     for signed in enclosed.signed:
-        # A statement was signed as a *notice*, a message to all members, which has these fields.
+        # A statement was signed as a notice, which has these fields.
         fields = (signed.peer, TOPIC, enclosed.run, signed.text, signed.at)
         author = author_of(enclosed.authority, signed.chain, signed.signature, NOTICE, fields)
         if author.peer_id != signed.peer:

@@ -1,24 +1,13 @@
-"""Defines the evidence of who has trained a model. Each site signs a `Statement` about its own part
-in a run, and the statements of all sites make the run's `Provenance`. Reports and exported models
-show it; `posting.record_keeper` collects it.
+"""The evidence of who has trained a model: each site's `Statement`, and the run's `Provenance`.
 
-Terms:
-- a *run* is one training of a job. It can *continue* the model of an earlier run, and then
-  *inherits* that run's parts;
-- a *site* is an institution that trains. It runs a *member* (a daemon), which can be replaced over
-  time;
-- a `Part` summarizes what one site has contributed to a model;
-- a *gap* is a reason why a `Provenance` may not name all contributors (see GAPS);
-- the fields `records` and `held_out` count examples in the data, and have nothing to do with
-  `Provenance`;
-- ε and δ are the parameters of differential privacy.
+`daemon.job.posting.provenance_keeper` collects it. Reports and exported models show it.
 
 Rules kept here:
 - a site is identified by the name in its member's certificate. If the certificate has no such name,
   the member counts as a site of its own. Several members of one site count as one site;
 - a site is in the model if it took steps in the run, or in a run that this run continues;
 - only a statement's signature is checked, and not whether its content is true;
-- a record with a gap may omit sites, but it never names a site that has not contributed.
+- a provenance with a gap may omit sites, but it never names a site that has not contributed.
 """
 
 from __future__ import annotations
@@ -34,12 +23,11 @@ from gossipd.api.record import ModelPart, SignedRecord
 from overlay.identity.certificates import Chain, site_of
 from overlay.identity.ids import MAX_CHAIN, short
 
-# A statement is signed like any notice (a message to all members, `daemon.job.posting.notices`).
+# A statement is signed like any notice (`daemon.job.posting.notices`).
 # These are the purpose and the topic that the signature covers.
 NOTICE = "notice"
 TOPIC = "statement"
-# The maximum number of sites in a record. Overflow rule: with more sites, the record gets the gap
-# MANY.
+# The maximum number of sites in a provenance. Overflow rule: with more, it gets the gap MANY.
 MAX_SIGNED_SITES = 64
 OLDER = "older"
 IMPORTED = "imported"
@@ -63,7 +51,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     - `name`: the site's name.
     - `peer`: the id of its member.
     - `is_certified`: true if `name` comes from the member's certificate.
-    - `records`: the number of examples that it trained on; None if it does not tell.
+    - `records`: the number of records that it trained on; None if it does not tell.
     - `is_exact`: false if `records` is rounded to a power of two.
     - `rounds`: the rounds in which it took steps. This is a lower bound until `has_ended` is true.
     - `has_ended`: whether the run has ended at that site.
@@ -109,8 +97,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     - `model_sha256`: the hash of the member's final model; '' before the run's end.
     - `is_shared`: whether another member has received a model with this member's steps or inherited
       parts.
-    - `records`, `held_out`: its numbers of training and evaluation examples; None if it does not
-      tell.
+    - `records`, `held_out`: its numbers of training and held-out records; None if it does not tell.
     - `is_exact`: false if `records` is rounded to a power of two.
     - `data_digest`: an HMAC of its data. The key stays with the member.
     - `rounds`: the number of rounds in which it took steps.
@@ -121,7 +108,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     - `continues`: the run whose model this run continues, or ''.
     - `inherited`: the sites' parts in that earlier model.
     - `gaps`: keys of GAPS.
-    - `members`: after the end, the short ids of the members in this member's record.
+    - `members`: after the end, the short ids of the members in this member's provenance.
     """
 
     name: ShortText = ""
@@ -146,7 +133,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_empty(self) -> bool:
-        """Whether the statement adds nothing to a record."""
+        """Whether the statement adds nothing to a provenance."""
         return not (self.rounds or self.inherited or self.gaps)
 
     @property
@@ -206,8 +193,8 @@ def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]
 class Provenance:
     """The statements of all sites in a run's model.
 
-    `model_sha256` is the hash of the final model at the peer that holds this record; '' if the run
-    has not ended there.
+    `model_sha256` is the hash of the final model at the peer that holds this provenance; '' if the
+    run has not ended there.
     """
 
     run: str
@@ -250,14 +237,14 @@ class Provenance:
 
     @property
     def epsilon(self) -> float | None:
-        """The highest ε of any site in the model; None if any site's ε is unknown, or the record
-        has a gap.
+        """The highest ε of any site in the model; None if any site's ε is unknown, or there is a
+        gap.
         """
         known = [part.epsilon for part in self.parts if part.epsilon is not None]
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
     def to_json(self) -> SignedRecord:
-        """Return the record for the control API and `gossipctl verify`. docs/studies/results.md
+        """Return the provenance for the control API and `gossipctl verify`. docs/studies/results.md
         explains the keys."""
         statements = {signed.peer: signed.read() for signed in self.signed}
         trained = [statement for statement in statements.values() if statement.rounds]
@@ -303,7 +290,7 @@ class Provenance:
 def added(parts: Iterable[Part]) -> list[Part]:
     """Combine the parts of each site into one part. `parts` must be in the order of time.
 
-    A combined part has the sum of the rounds, and the number of examples of the last part.
+    A combined part has the sum of the rounds, and the number of records of the last part.
     """
     sites: dict[str, Part] = {}
     for part in parts:
@@ -343,7 +330,7 @@ def _by_name(parts: Iterable[Part]) -> list[Part]:
 
 
 def unrecorded(gaps: Sequence[str]) -> bool:
-    """Whether members may have trained the model without being named in a record with these gaps.
+    """Whether members may have trained the model that a provenance with these gaps does not name.
 
     IMPORTED does not count, because it refers to a model from a file, and not to a member that
     trained.
