@@ -1,3 +1,15 @@
-"""Manages the network's *job* (the settings with which all peers train): which job is the current
-one, who may submit one, and how it spreads to all members.
+"""How a job and its notices reach all members, and whether the job may run at this peer.
+
+Start reading at `board` and `spreading` for the job, and at `notices` for the notices. Most other
+modules post and follow the notices on one topic.
+
+- An *author* is the member that has signed a job or a notice. The current job's is the leader. Its
+  `Proof` has the time of signing, the chain and the signature.
+- The posted job with the highest *rank* (version, digest of its text) is the current one. It is
+  *void* if its author is no longer accepted, as after a revocation. Any other job then replaces it.
+- An *order* is a notice that commands all peers, for example to pause the job.
+- The *smallest group* is the minimum number of approved members in a secure sum.
+- A study's site is *expected* unless the job leaves it out (`study.without`).
+- A notice is *binding* if its author must never forget it, as with a withdrawal.
+- A notice is *bound* if it has a second signature, which names its job (`notice_forms`).
 """

@@ -1,28 +1,11 @@
 """Decides which members this peer's owner has approved as partners in secure sums.
 
-With secure aggregation, peers reveal only the sum of their updates. A sum hides an update only
-among members that really are other parties. So the owner approves a list of members together with
-the job, and each sum must contain a minimum number of them: the job's "smallest group". This module
-keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_members`).
+The owner approves them together with the job. This module keeps them up to date in
+`LocalPeer.approvals`. Read `daemon.job.state.approved_members` first: it says why they are needed,
+when an approval is open, and when an update repeats.
 
 It also fills in the smallest group of a submitted job. And it stores the smallest group and the
 recipients of the last job that could run here, so that the board notices a job that protects less.
-The *store* is the daemon's database. `record_of` and `group_of` build entries for it, and
-`local.remember` writes them.
-
-Terms:
-- a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
-- a network has a *first* job. Further jobs can be *added*, and members join those one by one;
-- `approvals.named` has the approved members. It is None while the approval is *open*: members that
-  arrive are then still added to it;
-- a member is *able to sum* if it is live, trains the job, and its release is not known to lack
-  secure aggregation;
-- an approved member is set *aside* while it cannot take part. It then does not count;
-- an update *repeats* if training again gives the same values. Two sums whose groups differ by one
-  member would then reveal that member's update, so the group of the last sum is remembered, as
-  `approvals.summed`. The peer then sums only in that group, until its owner approves another;
-- `approvals.current` has the members that count now: `summed` if that is set, and otherwise the
-  approved members that are not aside.
 
 Rules kept here:
 - an approval names the members that were shown to the owner. Submitting a job approves the members
@@ -30,15 +13,14 @@ Rules kept here:
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
 - a job that only has the algorithm dpsgd in place of scaffold keeps the members of the run before,
-  also at its author. gossipd submits such a job by itself when a member with an older release
+  also at its leader. gossipd submits such a job by itself when a member with an older release
   joins, so a newcomer can cause that change, and must not count because of it;
 - so does a run that this peer's script submits: its owner is not shown who has joined meanwhile;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
-- in a study (a job that lists its sites), only the members of the expected sites count. An approval
-  also names those that are offline, but no member that joins later: a member that issues
-  certificates could certify anybody for a site.
+- in a study, only the members of the expected sites count. An approval also names those that are
+  offline, but no member that joins later: an issuer could certify anybody for a site.
 """
 
 from __future__ import annotations

@@ -1,10 +1,9 @@
-"""Stores and transfers a job's *attachments*: the description of its data columns and its model
-code, if they make the job too long for one message. A *job* is the settings with which all peers
-train.
+"""Stores and transfers the pieces of a job that would make it too long for one message.
 
-The job's text then contains only their SHA-256 hashes (`data.attached`, `model.attached`), so the
-job's signature covers the attachments too. Each peer keeps attachments in files, fetches them from
-a neighbour before it needs them, and serves them to other peers.
+These *attachments* are the description of its data columns, and its model code. The job's text then
+contains only their SHA-256 hashes (`data.attached`, `model.attached`), so the job's signature
+covers the attachments too. Each peer keeps attachments in files, fetches them from a neighbour
+before it needs them, and serves them to other peers.
 """
 
 from __future__ import annotations

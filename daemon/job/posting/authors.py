@@ -1,14 +1,8 @@
 """Signs the jobs that this peer submits, and checks who has signed the jobs of others.
 
-A job's author is the peer at which it was submitted. Each member's certificate has a role, and each
-owner sets the lowest role from which jobs are accepted (`learner.jobs_from`). An "objection" is the
-reason why an author is not accepted, or '' if there is none.
-
-A `Proof` is the time of signing, the author's certificate `Chain` and the signature. Without
-certificates the chain is empty. The overlay's `signer.word` signs a tuple of fields.
-`signer.author` verifies such a signature, and returns who signed, or None without certificates. A
-*job* is the settings with which all peers train, and an *order* pauses, stops or resumes a job at
-all peers.
+Each member's certificate has a role, and each owner sets the lowest role from which jobs are
+accepted (`learner.jobs_from`). An *objection* is the reason why an author is not accepted, or '' if
+there is none.
 
 Rules kept here:
 - an author's role is the one it had when it signed; its certificate may have expired since;
@@ -70,11 +64,12 @@ class Authors:
             )
         except Forged as error:
             return str(error)
+        # `author` is None in a network without certificates.
         return "" if author is None else self._objection_to_author(author)
 
     def own_objection(self) -> str:
         """Return why this peer may not give orders or submit jobs, or ''."""
-        # Sign an empty statement, only to get this peer's certificate chain.
+        # Sign no fields, only to get this peer's chain.
         own_chain, _signature = self._overlay.signer.word(self._purpose, ())
         return self.objection_to(own_chain)
 
@@ -104,5 +99,5 @@ class Authors:
         return ""
 
     def is_signed_with_old_key(self, proof: Proof) -> bool:
-        """Whether this peer, the job's author, has changed its key since it signed the job."""
+        """Whether this peer, the leader, has changed its key since it signed the job."""
         return bool(proof.chain) and read_chain(proof.chain).peer_id != self._overlay.my_id

@@ -1,34 +1,16 @@
-"""Defines `JobBoard`, which holds the network's current job, and decides whether that job may run
-at this peer.
+"""`JobBoard` holds the network's current job, and decides whether it may run at this peer.
 
-A job (`posted_job`) spreads from neighbour to neighbour (`spreading`). Two things can keep it from
-running here: it is *refused* if the settings of this peer's owner forbid it (`owner_limits`), and
-*unapproved* while it waits for the owner (`consent`). Such checks return their reason as a
-sentence, which is empty if there is none.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a `PostedJob` is a submitted job with its version, its signature and the name of its `run`. Its
-  *rank* is (version, digest of its text);
-- the *owner* is the person or organization that runs a peer;
-- the *author* of a job is the member that submitted it;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
-  update;
-- a *private* job uses differential privacy, and ε is its privacy budget.
+Two things can keep a job from running here: it is *refused* if the owner's settings forbid it
+(`owner_limits`), and *unapproved* while it waits for the owner (`consent`). Such checks return
+their reason as a sentence, which is empty if there is none.
 
 Rules kept here:
-- the job with the highest rank wins at every peer, so all peers end with the same job. If a job's
-  author is revoked (removed from the network), the job is *void*: it stays current, but any other
-  job replaces it;
+- the job with the highest rank wins at every peer, so all peers end with the same job. A void job
+  stays current until any other job replaces it;
 - a job from the network is checked as strictly as a job file before it is accepted;
 - a job waits if its secure sums need fewer members than those of the previous job, or if the
-  previous job was a closed study (only its sites get results) and the new job has further
-  recipients. This holds even if the owner runs a training script, or has approved later versions in
-  advance;
+  previous job was a closed study and the new job has further recipients. This holds even if the
+  owner runs a script, or has given a standing approval;
 - after a restore from a backup, the owner may have withdrawn, so any job waits for an approval
   (`daemon.storage.stale_state`).
 """
@@ -141,10 +123,9 @@ class JobBoard:
     def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
-        A job can ask the sites to lower their *threshold*: the minimum number of records behind a
-        shared statistic. An owner who submits such a job approves the lower threshold. The
-        exception is an owner who only repeats the current job's request, and has not approved it
-        for these sites.
+        A job can ask the sites to lower their threshold for small cells. An owner who submits such
+        a job approves the lower threshold. The exception is an owner who only repeats the current
+        job's request, and has not approved it for these sites.
 
         `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
@@ -166,7 +147,7 @@ class JobBoard:
         )
 
     def post(self, posted: PostedJob) -> bool:
-        """Make a posting the current job; False if its rank is too low."""
+        """Make a posted job the current job; False if its rank is too low."""
         if posted.rank <= self.rank:
             return False
         self.posted = posted

@@ -1,20 +1,4 @@
-"""Decides about which jobs an owner is asked, and which later jobs an approval covers. Without I/O.
-
-A job is *private* if it uses differential privacy, with the budget ε. Its *base* is a pretrained
-model. Its *totals* are sums over the records of all sites, from which statistics are computed.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- in a *secure sum*, peers add random *masks* that cancel in the sum, so that no peer sees another's
-  update;
-- the *threshold* is the minimum number of records behind a statistic that a site shares. A job can
-  ask the sites to lower it;
-- dpsgd and scaffold are two training algorithms. A job with dpsgd in place of scaffold is a
-  *fallback*;
-- a *posted* job is one that has been submitted to the network.
+"""Decides about which jobs an owner is asked, and which later jobs an approval covers. No I/O.
 
 Rules kept here:
 - another member's job that would train on this owner's private data waits for the owner's approval
@@ -22,9 +6,10 @@ Rules kept here:
 - the same job again needs no second approval, unless it is private and has spent some of its ε. Nor
   does a job for scripts that differs only by using dpsgd in place of scaffold, because it sends
   less;
-- an approval of a script's run covers the script's other runs with the same hyperparameters (its
-  *config*), unless they are private;
-- an approval of a lower threshold is for one run, so its owner is asked again about the next.
+- an approval of a script's run covers the script's other runs with the same config, unless they
+  are private;
+- a job can ask the sites to lower their threshold for small cells. An approval of that is for one
+  run, so its owner is asked again about the next.
 """
 
 from __future__ import annotations
@@ -58,7 +43,7 @@ class Approval:
 
     @property
     def covers_later_jobs(self) -> bool:
-        """Whether the approval is *standing*: it also covers later jobs of the same `kind`."""
+        """Whether the approval is standing: it also covers later jobs of the same `kind`."""
         return bool(self.kind)
 
     @property
@@ -109,7 +94,7 @@ class Approval:
 def _is_other_run(job: Job, approved: Job) -> bool:
     """Whether `job` is a run of a script with the approved config. It may have up to twice the
     rounds, because folds differ in size."""
-    # An *experiment* is all runs of a script with one config. The number 0 means no experiment.
+    # The number 0 means no experiment.
     are_both_experiments = job.experiment.number and approved.experiment.number
     if not are_both_experiments or job.privacy.active:
         return False

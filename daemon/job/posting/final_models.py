@@ -1,25 +1,11 @@
-"""Compares the models with which the members end a run, so that an owner knows whether all have the
-same model. It also counts in how many rounds each member has taken part (`rounds_by_member`).
+"""Compares the members' final models, and counts in how many rounds each member has taken part.
 
 Each member posts a notice on the topic FINAL: MERGING when its rounds are done, then the hashes of
 its final model. Only equal hashes count as the same model.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *statement* is a member's signed report of how much it has trained in a run. It becomes *final*
-  when the run ends at that member;
-- the *shared* tensors are those that the peers exchange. `shared_sha256` is their hash, and
-  `sha256` that of the whole model;
-- `local.members.left_out` has the members that have said that they do not train;
-- a round is *unmixed* if no partner has used the member's update. The topic UNMIXED has their
-  number;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- the *owner* is the person or organization that runs a peer.
-
 Rules kept here:
-- members are compared by the tensors that they exchange. Personal layers and counters may differ;
+- members are compared by their *shared* tensors, which they exchange. Personal layers and counters
+  may differ;
 - release 0.3 posts no such notice, but its final statement has the hash of its whole model;
 - if a merge has left several models, one model *prevails*, and the other members adopt it. It is
   the model whose holders have together trained the most rounds; in a tie, the model that was posted
@@ -310,8 +296,8 @@ class FinalModels:
         # there are any, this run has only taken the earlier model, and counts its rounds from 0.
         if local.progress.position.earlier:
             return {}
-        # A *part* says how much one member has trained the earlier model. The members' statements
-        # list the parts, and so does this peer's own count (`tally`). The highest number wins.
+        # The members' statements list each member's part in the earlier model, and so does this
+        # peer's `tally`. The highest number wins.
         parts = [part for statement in statements for part in statement.inherited]
         if (tally := local.contribution.tally) is not None:
             parts += tally.inherited

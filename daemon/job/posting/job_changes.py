@@ -1,8 +1,6 @@
-"""Lists the differences between a job and the job that this peer's owner approved before.
+"""Lists how a job differs from the one that the owner approved before, for the next approval.
 
-A *job* is the settings with which all peers train. The *owner*, who runs this peer, sees the list
-when asked to approve the new job. Settings are named by dotted keys, such as "training.rounds". A
-*study* is a job that lists the institutions that take part, its *sites*.
+Settings are named by dotted keys, such as "training.rounds".
 """
 
 from __future__ import annotations

@@ -3,9 +3,6 @@
 A peer that does not train (it is paused, its data do not fit, …) sends its reason to all members as
 a notice on the topic REASON. A peer that slows the others down does so on the topic SLOW. A reason
 travels as a short code, which the receiver turns into a sentence (`learner.job.reasons`).
-
-A *notice* is a signed text that reaches all members. A *run* is one submission of a job; the
-`JobBoard` holds the current one as `posted`. `LocalPeer` is the state that this peer's tasks share.
 """
 
 from __future__ import annotations
@@ -45,8 +42,8 @@ class LeftOut:
 
     def slow(self) -> dict[str, str]:
         """Return the live members that slow down the others, with the reason, by id. Empty unless
-        this peer's owner submitted the job, and so can change it."""
-        # `author` is '' if this peer's owner submitted the job.
+        this peer is the leader, and so can change the job."""
+        # `author` is '' if this peer is the leader.
         return {} if self._local.progress.author else self._reasons_by_member(SLOW)
 
     def on_slow_lines(self) -> set[str]:
@@ -96,7 +93,7 @@ class LeftOut:
             return progress.status.reason_code
         if progress.ending.has_script_ended and progress.state not in DEFAULT_REASONS:
             return reasons.ENDED
-        # `features` is set while a pretrained model (the "base") computes the records' features.
+        # `features` is set while a base computes the records' features.
         is_starting = progress.state is State.STARTING or progress.start.features is not None
         if is_starting and posted is not None and posted.job.model.base:
             return reasons.PREPARING  # a pretrained model takes long to fetch and apply

@@ -1,11 +1,7 @@
 """Tracks which version of gossipd each member runs, so that owners learn who has to upgrade.
 
 There are two sources. Each member announces its release, such as "0.3.0", in a signed notice on the
-topic PROGRAM. And a link shows the neighbour's protocol version, such as 19. A member's incarnation
-is a counter in the member table that rises when the member restarts.
-
-A *notice* is a member's signed message to all other members, on a named *topic*. A *study* is a job
-that lists the institutions that take part, its *sites*.
+topic PROGRAM. And a link shows the neighbour's protocol version, such as 19.
 
 Rules kept here:
 - a notice names the incarnation of its member. It is ignored once the member has a higher

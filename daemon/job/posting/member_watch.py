@@ -1,20 +1,10 @@
-"""Keeps `LocalPeer.members` up to date, which says what each member does in the current run:
-whether it is ready, has ended, does not train, and so on.
+"""Keeps `LocalPeer.members` up to date, which says what each member does in the current run.
 
 This task collects the members' notices and the member table. The pure function
 `daemon.job.members.members_of` computes the result from them.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- a *study* is a job that lists the institutions that take part, its *sites*.
-
 Rules kept here:
-- it wakes on `LocalPeer.news`, which is any change but the routine messages of a round. So these
-  cost it nothing;
+- it wakes only on `LocalPeer.news`, so the routine messages of a round cost it nothing;
 - a member without a link and without a notice on the topic READY counts as not ready. The
   exceptions are members from which no such notice can be expected (`_silent`);
 - a peer without a learner waits for no member, so it follows only their releases.

@@ -1,8 +1,7 @@
-"""Decides between notices of the two forms. It has no I/O.
+"""Decides which notice counts if a member has both bound and unbound ones. It has no I/O.
 
-A *bound* notice has a second signature, which names its job. Releases up to 0.6.0 neither make nor
-forward that signature. So an *unbound* notice may be true, as after a downgrade, or a member may
-have copied it from another job.
+Releases up to 0.6.0 neither make nor forward the signature that binds a notice to its job. So an
+unbound notice may be true, as after a downgrade, or a member may have copied it from another job.
 
 The later notice counts, with two exceptions. An unbound notice does not:
 - lift a bound withdrawal, or a bound order to stop;

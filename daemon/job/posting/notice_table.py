@@ -1,8 +1,5 @@
-"""Defines `NoticeTable`, which holds a job's notices in memory, and saves them in the daemon's
-database (the *store*).
+"""Holds a job's newest notice for each member and topic, in memory and in the store.
 
-A *notice* is a member's signed message to all other members, on a named *topic*. The table has the
-newest notice for each member and topic. A notice carries its author's certificate *chain*.
 `daemon.job.posting.notices` decides which notices to add.
 
 Rules kept here:

@@ -1,10 +1,4 @@
-"""Forwards other members' notices to neighbours, so that each neighbour gets only the notices that
-it lacks.
-
-A *notice* is a member's signed message to all other members, on a named topic. It carries its
-author's certificate *chain*. A *page* is a batch of notices in one message. The *gate*
-(`daemon.job.state.gate`) decides which notices a neighbour may get. `daemon.job.posting.notices`
-calls this module.
+"""Forwards other members' notices, so that each neighbour gets only those that it lacks.
 
 A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
 first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
@@ -31,8 +25,8 @@ A new offer replaces the one before, and a request or page for any other offer i
 A neighbour of an earlier version gets plain `Notice` messages, at most OLDER_PER_S a second.
 
 Rules kept here:
-- a neighbour gets no id of a notice that the gate keeps from it. If it offers such an id, the
-  notice is requested as if it were unknown, so the answer confirms no guess;
+- a neighbour gets no id of a notice that `daemon.job.state.gate` keeps from it. If it offers such
+  an id, the notice is requested as if it were unknown, so the answer confirms no guess;
 - a queue has each (member, topic) once, so it is never longer than the table. The newest go first;
 - all jobs share a neighbour's pauses, because they share its limits (`overlay.links.rate_limits`).
 """

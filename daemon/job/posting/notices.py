@@ -1,20 +1,16 @@
-"""Notices: signed statements of a member to all other members, forwarded by its neighbours.
+"""Publishes this peer's notices, and keeps and forwards those of the other members.
 
-A notice is a short text on a topic, such as "ready" on the topic READY, and usually belongs to one
-*run* (one training of a job). Each peer keeps the newest notice for each (member, topic). An empty
-text withdraws a notice.
+A notice is a short text, such as "ready" on the topic READY, and usually belongs to one run. An
+empty text withdraws a notice.
 
 A peer passes a new notice to its neighbours, and all notices to a new neighbour. It *offers* them
 (`notice_transfer`), so that each arrives once. An offer takes three messages in place of one, so
 the following notices are sent without an offer, as whole `Notice` messages:
 - a peer's own notices, so that they arrive before its later messages;
 - all notices in a network of at most MAX_FLOODED members;
-- a new neighbour's own *binding* notices: those that it must never forget, such as its withdrawal
-  from the job. If it no longer knows them, it learns that its disk was restored from a snapshot;
+- a new neighbour's own binding notices. If it no longer knows them, it learns that its disk was
+  restored from a snapshot;
 - new notices on an URGENT topic, in a network of at most MAX_PROGRAMS members.
-
-A *revoked* member has been removed from the whole network. A *blocked* one is ignored only here, by
-choice of this peer's owner.
 
 `publish` and the methods `read…` take a `Topic`, work with decoded values, and leave malformed
 notices out. The other methods take a topic's name, and work with signed notices. Four of them
@@ -166,8 +162,8 @@ class Notices:
     def about(self, topic: str, run: str) -> Iterator[Notice]:
         """Return the notices on a topic for one run, without those of blocked or revoked members.
 
-        In a *closed study* (a job for listed members only), the notices of other members are left
-        out too, unless they are of a kind that all members get.
+        In a closed study, the notices of members that are not sites are left out too, unless they
+        are of a kind that all members get.
         """
         local = self._local
         for notice in self.newest(topic):
@@ -246,8 +242,8 @@ class Notices:
                 if any(outdates(known, notice, run) for known in self._known(notice.key)):
                     continue
                 self._signatures.verify(notice)
-                # A *relay* is a member that only joins the connections of others. Drop its notices,
-                # but keep the link: an honest neighbour of an older release forwards them.
+                # Drop a relay's notices, but keep the link: an honest neighbour of an older release
+                # forwards them.
                 if not is_relay(notice.proof.chain):
                     self._accept(notice, sender=sender)
         finally:
@@ -302,7 +298,7 @@ class Notices:
         """Forward new notices, until cancelled.
 
         Each (member, topic) has a pause of its own. A shared pause could delay the notice that
-        orders the final average of the models until a short job has ended."""
+        orders the merge until a short job has ended."""
         while True:
             self._has_work = trio.Event()
             self._forward()
@@ -422,7 +418,7 @@ class Notices:
         self._has_work.set()
         if notice.topic == RESULTS.name:
             self._local.report("site.results", {"peer": notice.peer})
-        self._local.touch()  # wakes the tasks that wait for a change
+        self._local.touch()
 
     def _save(self) -> None:
         """Bring the store and the number of authors in line with the table."""

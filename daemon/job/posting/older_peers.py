@@ -1,10 +1,5 @@
 """Finds the settings of a job that a peer with an older protocol version does not know.
 
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on.
-
 Such a peer would refuse the whole job. So `spreading` calls `unknown_to` for each neighbour before
 it submits a job. A job that leaves all new settings at their defaults has the same text as in
 earlier releases (`Job.to_json`), and every peer can read it.
@@ -70,7 +65,7 @@ def _unknown_settings(version: int, job: Job) -> list[str]:
 def _unknown_combinations(version: int, job: Job) -> list[str]:
     """List the uses of settings that `version` knows, but does not support in this way."""
     unknown = []
-    base = job.model.pinned  # describes the pretrained model, if the job has one
+    base = job.model.pinned
     if version < 22 and job.training.delay and job.algorithm.name == SCAFFOLD:
         unknown.append("training.delay with scaffold")
     if version < 20 and job.training.round_s and job.trains_script:

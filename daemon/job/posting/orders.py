@@ -1,14 +1,6 @@
 """Orders to all peers: pause a job, stop it, resume it, remove it, or end it with one model.
 
-An order travels as a signed notice (`notices`). Each peer copies the newest valid order into its
-`LocalPeer`, where the training tasks read it.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- `local` (`LocalPeer`) is the state that all tasks of one job share at this peer;
-- the *owner* is the person or organization that runs a peer.
+Each peer copies the newest valid order into its `LocalPeer`, where the training tasks read it.
 
 Rules kept here:
 - every member that may submit jobs may give orders, and the newest order counts, with the
@@ -65,7 +57,7 @@ class Orders:
         self.obey()
 
     def obey(self) -> None:
-        """Copy the newest valid orders into `LocalPeer`, where the training tasks read them."""
+        """Copy the newest valid orders into `LocalPeer`."""
         local = self._local
         newest = self._newest_valid()
         local.merges_for_all = self._newest_valid(MERGE) is not None

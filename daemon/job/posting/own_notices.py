@@ -1,10 +1,7 @@
-"""Remembers which binding notices this peer has signed, in order to detect that the peer was
-restored from a snapshot.
+"""Remembers which binding notices this peer has signed, to detect a restore from a snapshot.
 
-A *notice* is a member's signed message to all other members, on a named topic. It is *binding* if
-this peer must not forget it, as with a withdrawal from a job. Neighbours send a peer's binding
-notices back to it. If the peer's database (the *store*) does not know such a notice, the store has
-gone back in time.
+Neighbours send a peer's binding notices back to it. If the store does not know such a notice, the
+store has gone back in time.
 
 It is not enough to compare with the newest notice on the topic: a restored peer may sign a newer
 notice before a neighbour returns the lost notice. So this module keeps a list of `Entry` values for

@@ -1,17 +1,6 @@
-"""Checks a job against the limits that this peer's owner has set, and words the reason if the job
-is refused. This module does no I/O.
+"""Checks a job against the owner's limits, and words the reason for a refusal. Without I/O.
 
-A refused job does not run here, but is sent on, because other owners may allow it. A job is
-*private* if it uses differential privacy. With secure aggregation, updates are *masked*, so that
-others see only their sum. A `Message` and its `Remedy` are worded for the terminal, and with
-`page=` for the web page.
-
-Terms:
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- the *owner* is the person or organization that runs a peer;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- a *base* is a pretrained model that a job builds on.
+A refused job does not run here, but is sent on, because other owners may allow it.
 """
 
 from __future__ import annotations

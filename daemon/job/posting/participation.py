@@ -1,11 +1,7 @@
-"""Tracks which members train the jobs that were added after the network's first job.
+"""Tracks which members train each added job.
 
-A network can run several jobs at once, and each owner chooses which added jobs to join.
-
-Each member lists its added jobs in a *notice* (a signed message to all members), so that all
-members of a job compute the same mixing graph (who averages models with whom). In the first job
-every member with a learner (a training process) takes part, as its `MemberEntry` in the member
-table says.
+Each member lists its added jobs in a notice, so that all members of a job compute the same mixing
+graph. In the first job, every member takes part whose member entry says that it has a learner.
 """
 
 from __future__ import annotations
@@ -31,7 +27,7 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 class Part:
     """A member's entry for an added job that it trains.
 
-    - `number`: the index of its shard of a shared data set; −1 if it has no shard.
+    - `number`: the index of its part of a shared data set; −1 if it has none.
     - `restarts`: how often the member has restarted in this job. It is counted so that sums over
       all peers restart too.
     """
@@ -131,11 +127,11 @@ class JobMembers:
 
     @property
     def me(self) -> MemberEntry:
-        """This peer's own record."""
+        """This peer's own entry."""
         return _entry_in_job(self._table.me, self._parts())
 
     def get(self, peer: str) -> MemberEntry | None:
-        """Return a peer's record as this job sees it; None if the peer is unknown."""
+        """Return a peer's entry as this job sees it; None if the peer is unknown."""
         entry = self._table.get(peer)
         return None if entry is None else _entry_in_job(entry, self._parts())
 
@@ -151,7 +147,7 @@ class JobMembers:
 
 
 def _entry_in_job(entry: MemberEntry, parts: Parts) -> MemberEntry:
-    """Return a member's record with the learner flag, part and incarnation that it has in a job."""
+    """Return a member's entry with the learner flag, part and incarnation that it has in a job."""
     part = parts.get(entry.peer_id)
     if part is None:
         return msgspec.structs.replace(entry, learner=False, part=-1)

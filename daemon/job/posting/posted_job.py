@@ -1,9 +1,6 @@
-"""Defines `PostedJob`: a job that has been *posted*, which means submitted, given a version and
-signed by its author. Throughout `daemon.job`, a variable `posted` holds such a job.
+"""`PostedJob`, and the names of runs. Throughout `daemon.job`, `posted` is such a job.
 
-A job is the set of settings that all peers train with. Each submission has a version, and starts a
-new *run*. The digest is that of the text as the author posted it, so that it is the same in every
-version of this program.
+The digest is that of the text as the leader posted it, so that it is the same in every release.
 """
 
 from __future__ import annotations
@@ -26,8 +23,8 @@ class PostedJob:
 
     - `version`: a counter that rises with each submission.
     - `job`: the parsed settings.
-    - `text`: the settings as JSON, exactly as the author signed them.
-    - `proof`: the author's signature and certificates.
+    - `text`: the settings as JSON, exactly as the leader signed them.
+    - `proof`: the leader's signature and certificates.
     - `refused`: why this peer does not run the job; empty if it does.
     """
 

@@ -1,32 +1,24 @@
-"""Keeps the *record* of a run: the signed evidence of which sites have trained its model. A *run*
-is one training of a job, and a *site* is a member that trains. (The plural `records` in a statement
-counts training examples.)
+"""Keeps a run's provenance: signs this peer's statement, and collects those of the others.
 
 Reports and signed exports name the sites behind a model. There is no server that knows them, so
-each site signs a statement about its own part, and sends it to all members as a *notice* (a signed
-broadcast). The types are:
-- `Tally`: this peer's running count of its own rounds and training records;
-- `Statement`: what a site publishes of its tally. `Signed` is a statement with its signature;
-- `Provenance`: the signed statements of all sites in a model. `Kept` is its mutable, stored form.
+each site sends its statement to all members as a notice. Here, every member that trains counts as a
+site. `daemon.job.provenance` explains gaps and inherited parts, and `daemon.job.state.contribution`
+has the `Tally` from which this peer's statement is made.
 
 A site may be gone before the end, while its training stays in the model. So it signs a statement
 before it first shares its trained model, again whenever its rounds have doubled or it stops, and a
 *final* one when the run ends. Only a final statement has a `model_sha256`, and lists the members
 that contributed to that model.
 
-A run that continues an earlier run's model *inherits* that model's sites. A *gap* is a reason why a
-record may omit sites, such as MANY: there are more than MAX_SIGNED_SITES.
-
 Rules kept here:
-- until this peer's model is final, its record accepts every site that has shared a model, if this
-  peer has received any. That includes blocked and revoked members, whose training arrives through
-  other members;
-- after that the record is frozen. It still updates the statements of its sites until they are
+- until this peer's model is final, its provenance accepts every site that has shared a model, if
+  this peer has received any. That includes blocked and revoked members, whose training arrives
+  through other members;
+- after that the provenance is frozen. It still updates the statements of its sites until they are
   final, and adds sites that end with the same model;
 - a peer may end with a model that it has *adopted*: copied from others in place of its own
-  (`Tally.is_taken`). It then adopts their list of contributors too, and drops all other sites from
-  its record;
-- records are stored by run, and outlive the notices.
+  (`Tally.is_taken`). It then adopts their list of contributors too, and drops all other sites;
+- each run's provenance is stored, and outlives the notices.
 """
 
 from __future__ import annotations
@@ -78,7 +70,7 @@ class ProvenanceKeeper:
     # Following the run.
 
     def on_posted(self) -> None:
-        """Finish the record of the previous run, and switch to the current job (`JobBoard.posted`).
+        """Finish the previous run's provenance, and switch to the board's current job.
 
         Call this before the notices of the previous run are forgotten.
         """
@@ -102,7 +94,7 @@ class ProvenanceKeeper:
             self.update(at_once=True)
 
     async def keep(self) -> None:
-        """Keep the record up to date, until cancelled."""
+        """Keep the provenance up to date, until cancelled."""
         try:
             while True:
                 self.update()
@@ -120,7 +112,7 @@ class ProvenanceKeeper:
             await self._local.news()
 
     def update(self, *, at_once: bool = False) -> None:
-        """Collect the others' statements, renew this peer's if that is due, and store the record.
+        """Collect the others' statements, renew this peer's if that is due, and store them.
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
@@ -131,7 +123,7 @@ class ProvenanceKeeper:
         tally = local.contribution.tally
         if posted is None or tally is None:
             return
-        # The record is full, and there are more training peers (the others and this one) than fit.
+        # The provenance is full, and more peers train than fit, if this one is counted too.
         if (
             len(self._kept.signed) >= MAX_SIGNED_SITES
             and local.trainers.count_others() >= MAX_SIGNED_SITES
@@ -139,7 +131,7 @@ class ProvenanceKeeper:
             local.contribution.add_gaps(MANY)
 
         # Go through the others' statements only if something has changed that affects which of them
-        # belong in the record.
+        # belong in the provenance.
         versions = (self._notices.version(STATEMENT.name), local.overlay.members.version)
         inputs = (versions, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
@@ -162,20 +154,20 @@ class ProvenanceKeeper:
                 self._local.store.put(changed)
                 self._stored |= changed
 
-    # Reading records.
+    # Reading the provenance.
 
     def current(self) -> Provenance:
-        """Return the record of the current run."""
+        """Return the provenance of the current run."""
         self.update()
         return self._kept.provenance(self._current_run)
 
     async def of_run(self, run: str) -> Provenance:
-        """Return the record of any run.
+        """Return the provenance of any run.
 
         Right after the run's end, this waits briefly for the final statements of the other
         sites."""
-        # The tally is None until the training process has loaded the run. Until then, this peer has
-        # no record of its own.
+        # The tally is None until the learner has loaded the run. Until then, this peer has no
+        # provenance of its own.
         if self._local.contribution.tally is None and run == self._current_run:
             return self.of_others()
         provenance = self.current()
@@ -183,13 +175,13 @@ class ProvenanceKeeper:
             while provenance.run == run and self._awaits_final_statements(provenance):
                 await self._local.news()
                 provenance = self.current()
-        # If `run` is not (or no longer) the current run, its record is in the store.
+        # If `run` is not (or no longer) the current run, its provenance is in the store.
         if provenance.run == run:
             return provenance
         return read_kept(self._local.store, run).provenance(run)
 
     def of_others(self) -> Provenance:
-        """Build a record from the others' statements, for a peer that has no model of the run."""
+        """Build a provenance from the others' statements, for a peer without the run's model."""
         received = self._received_statements()
         statements = [statement for _, statement in received]
         # If sites ended with different models, any fixed choice among them will do.
@@ -238,9 +230,9 @@ class ProvenanceKeeper:
         return received
 
     def _collect_statements(self, tally: Tally) -> None:
-        """Bring the record in line with the received statements, by the rules of this module."""
+        """Bring the provenance in line with the received statements, by this module's rules."""
         provenance = self._kept
-        # The first call with a final model still accepts sites. Later calls find the record frozen.
+        # The first call with a final model still accepts sites. It freezes the provenance.
         is_frozen = tally.has_final_model and tally.model_sha256 == provenance.model_sha256
         provenance.model_sha256 = tally.model_sha256
         self._adopted_contributors = self._find_adopted_contributors(tally)
@@ -258,14 +250,14 @@ class ProvenanceKeeper:
                 del provenance.signed[peer]
 
     def _accepts(self, peer: str, statement: Statement, tally: Tally, *, is_frozen: bool) -> bool:
-        """Whether another member's statement belongs in the record."""
+        """Whether another member's statement belongs in the provenance."""
         if statement.is_empty:
             return False
         provenance = self._kept
         has_same_model = statement.is_final and statement.model_sha256 == provenance.model_sha256
         previous = provenance.signed.get(peer)
         if previous is not None:
-            # A frozen record replaces a final statement only by one about the record's own model.
+            # A frozen provenance replaces a final statement only by one about its own model.
             return not is_frozen or has_same_model or not previous.read().is_final
         # The site is new. If there is room, accept it for one of three reasons: it has ended with
         # this peer's model; its training may be mixed into this peer's model, which is not final
@@ -310,7 +302,7 @@ class ProvenanceKeeper:
         """Sign this peer's statement if it has changed enough, and send it if others need it."""
         my_id = self._local.overlay.my_id
         statement = self._build_statement(tally, posted)
-        # This peer has contributed nothing to its model, so it does not belong in the record.
+        # This peer has contributed nothing to its model, so it does not belong in the provenance.
         if statement.is_empty or tally.is_left_out:
             self._kept.signed.pop(my_id, None)
             return
@@ -326,14 +318,14 @@ class ProvenanceKeeper:
         notice = self._notices.signed(STATEMENT.name, text, run=posted.run)
         self._kept.signed[my_id] = _as_signed(notice)
         # Send the statement only if it can matter to others: they have got this peer's model, or
-        # the run has ended. A first statement is not sent if the others' records are full.
+        # the run has ended. A first statement is not sent if the others have no room for it.
         has_sent_before = self._notices.own(STATEMENT.name) is not None
         has_room = has_sent_before or len(self._received_statements()) < MAX_SIGNED_SITES
         if has_room and (statement.is_shared or statement.is_final):
             self._notices.send(notice, at_once=True)
 
     def _has_signed_with_old_key(self, statement: Statement) -> bool:
-        """Whether the record has this peer's final statement already, under an earlier id."""
+        """Whether the provenance has this peer's final statement already, under an earlier id."""
         if not statement.is_final:
             return False
         for signed in self._kept.signed.values():

@@ -1,24 +1,10 @@
 """Tells whether this peer is ready to train the current run, and decides when a study begins.
 
-Some jobs wait before their first round: for a minimum number of peers, for training scripts or, in
-a study, for all expected sites. A site is an institution that one member stands for. The study's
-*roster* lists each site with its standing (ready, away, not approved, …), which owners see.
+Some jobs wait before their first round: for a minimum number of peers, for scripts or, in a study,
+for all expected sites. Owners see each site's standing in the roster, which is built here.
 
 Neighbours report their states over their links. For all other members, each peer of such a job
 sends a notice on the topic READY, from which `daemon.job.members` knows who is ready.
-
-A *run* is one submission of a job. A *ticket* invites a site to join. `overlay.graph.wanted` is the
-members that this peer should have links to.
-
-Terms:
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a network has a *first* job, and can have *added* jobs that run beside it;
-- a *closed* study is one in which only its sites train and get results;
-- a site is *expected* unless the job leaves it out (`study.without`);
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
 - a study begins when one of its sites finds all expected sites ready, and has its links to them.
@@ -210,7 +196,6 @@ class Readiness:
         """
         local = self._local
         study = posted.job.study
-        # A member that has trained has sent a signed *statement* about its part.
         trained = {notice.peer for notice in self._notices.of_all(STATEMENT.name, posted.run)}
         # `whole` is the network with all its members, also those that a closed study shuts out.
         live = local.closed_group.whole.members.live()
@@ -285,7 +270,7 @@ class Readiness:
         """
         local = self._local
         overlay = local.overlay
-        entry = overlay.members.get(peer)  # its entry in the member table
+        entry = overlay.members.get(peer)
         # The first case that applies decides.
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""

@@ -4,8 +4,6 @@ A job needs them, for example, to weight each site's model by its records. Each 
 number in a notice on the topic RECORDS. `learner.job.sizes` decides how a claim is rounded, and how
 much of it counts.
 
-A *notice* is a signed text that reaches all members. A *run* is one submission of a job.
-
 Rules kept here:
 - a site counts from its first notice to the end of the run, also while it is away and after a
   restart of this peer. So the weights, which depend on the total, do not jump when a site crashes;
@@ -29,7 +27,6 @@ async def share_sizes(local: LocalPeer, notices: Notices, board: JobBoard) -> No
     while True:
         site_sizes = SiteSizes()
         posted = board.posted
-        # `posted` is the current job. `are_announced` says whether its sites share their numbers.
         if posted is not None and sizes.are_announced(posted.job):
             _announce_own_size(local, notices, posted)
             claims = notices.read(RECORDS, posted.run)

@@ -1,26 +1,17 @@
 """Spreads the network's job from neighbour to neighbour, and stores it with the owner's decisions.
 
-On a new link, each side sends the rank (version and digest) of its job in a `JobState`. The side
-with the lower rank replies with a `JobRequest`, and gets the signed job in a `JobOffer`. A peer
-that submits or accepts a new job offers it to its other neighbours at once. `board.JobBoard` holds
-the current job and judges it; this module does the storing and sending. For a job that this peer
-submits, it also chooses the format of tensors (`wire_for`), and checks that the neighbours'
-protocol versions can read the job (`check_neighbours`).
+On a new link, each side sends the rank of its job in a `JobState`. The side with the lower rank
+replies with a `JobRequest`, and gets the signed job in a `JobOffer`. A peer that submits or accepts
+a new job offers it to its other neighbours at once. The board judges the job; this module does the
+storing and sending.
 
-Each submission starts a new *run*. A job's *author* is the member that has signed it. `Authors`
-signs this peer's jobs, and its `objection` says why a job's author is not accepted, or is ''. The
-current job is *void* if its author is no longer accepted, as after a revocation; any other job then
-replaces it. Of `LocalPeer`, `report` emits an event for the owner, and `remember` writes to the
-store on disk.
+Restoring a snapshot of this peer's disk could undo a decision of the owner. So after such a
+decision, `timeline.mark()` sends all members a signed notice. If they later return such a notice or
+a job that this peer has signed and does not know, it detects the restore (`daemon.snapshots`).
 
-A *snapshot* is an old copy of this peer's disk. Restoring it could undo a decision of the owner. So
-after such a decision, `timeline.mark()` sends all members a signed mark. If they later return a
-mark or a job that this peer has signed and does not know, it detects the restore
-(`daemon.snapshots`).
-
-This peer's *owner* makes three kinds of decision:
+The owner makes three kinds of decision:
 - whether a job may train here (`approve`);
-- which members count as partners in secure aggregation, or "secure sums" (`approve_members`);
+- which members count as partners in secure sums (`approve_members`);
 - which code and data of this machine jobs may use. That is the union of two lists of names: the
   setting learner.allow (`allow`), and a stored list that the owner edits by command (`permit`).
 
@@ -90,8 +81,8 @@ class JobSpreader:
     ) -> None:
         """`allowed` is the setting learner.allow.
 
-        A network can have several jobs, each with its own spreader and `LocalPeer`. For an added
-        job, `first` is the `LocalPeer` of the first job, which knows all members that can train."""
+        For an added job, `first` is the `LocalPeer` of the first job, which knows all members that
+        can train."""
         self.board = board
         self.approval_keeper = ApprovalKeeper(local, board, first or local)
         self._attachments = attachments
@@ -143,7 +134,6 @@ class JobSpreader:
             raise StoreFailed(reason) from None
         self.check_author()  # of the job that is being replaced
         self.check_neighbours(job)
-        # Fill in the minimum number of members in a secure sum.
         job = self.approval_keeper.with_smallest_group(job)
         posted, approval = await self._sign_and_store(job, is_repeat)
         while not self.board.post(posted):  # a neighbour's job arrived meanwhile
@@ -206,8 +196,7 @@ class JobSpreader:
           open, so that members are added as they arrive.
         - `lowers`: also approve the job's request to share statistics of fewer records.
         """
-        # An approval that also covers later jobs is *standing*. It is stored as the job's `kind`:
-        # its model, data and privacy settings.
+        # A standing approval is stored as the job's `kind`: its model, data and privacy settings.
         is_standing = later or stays_standing
         # A new standing approval also covers a small growth of the owner's data. One that merely
         # stays covers that only if it did so before.
@@ -267,7 +256,7 @@ class JobSpreader:
         )
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
         self._allowed_by_command = new_permitted
-        # Mark a withdrawn permission, so that a restore from an older snapshot is detected.
+        # An older snapshot would bring the permission back, so its restore must be detected.
         if not allowed:
             self._local.timeline.mark()
         self._apply_allowed_names()

@@ -1,19 +1,7 @@
-"""Stores the decision of this peer's owner to decline a job or to withdraw from it, tells the other
-members, and tracks the same decisions of other owners.
+"""Stores and announces this owner's withdrawal from a job, and tracks those of other owners.
 
-Both decisions have the same effect, and differ only in the word that the other owners see. Each is
-called a *withdrawal* here, and its *kind* is DECLINED or WITHDRAWN.
-
-Terms:
-- the *owner* is the person or organization that runs a peer;
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*.
-
-`local` is the state that the job's tasks share. `local.news()` waits until that state changes, and
-`local.touch()` wakes the tasks that wait.
+A withdrawal's *kind* is DECLINED or WITHDRAWN. Both have the same effect, and differ only in the
+word that the other owners see.
 
 Rules kept here:
 - a withdrawal holds for all versions of the job, whatever the settings, until the owner approves
@@ -208,8 +196,8 @@ class Withdrawals:
             local.touch()
 
     def _learn_sites(self) -> None:
-        """Learn the sites (institutions) of withdrawn members that this peer has never seen, from
-        the certificates in their notices.
+        """Learn the sites of withdrawn members that this peer has never seen, from the certificates
+        in their notices.
         """
         sites = self._local.sites
         # In a network without certificates, notices name no site.
