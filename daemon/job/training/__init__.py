@@ -1,4 +1,14 @@
-"""Trains a job at this peer. It supervises the *learner* (the child process that runs PyTorch),
-leads each *run* (one training) from its first model to its end, and catches up with other peers
-after falling behind.
+"""Trains a job at this peer: supervises the learner, and takes each run from its start to its end.
+
+Start reading at `supervisor`. It calls `launcher`, which builds a `run`, whose rounds are in
+`loop`. In all of them, `configured` is the learner's reply after it has loaded the job, and `stage`
+sets the activity that the job's status shows.
+
+- A *place* is the right to run a learner. A peer may have more jobs than places.
+- The *first weights* are those from which all scripts of a new run start.
+- A run *gives way* when it is submitted again with the algorithm dpsgd in place of scaffold, so
+  that a member with an older release can take part.
+- If members end with different models, the one whose holders have together trained the most rounds
+  *prevails*, and the others adopt it (`daemon.job.posting.final_models`).
+- The *extension* is the study package's work in a job, such as its totals.
 """

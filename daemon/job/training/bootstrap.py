@@ -1,19 +1,6 @@
-"""Gives a peer that joins a run, or has fallen behind, a current model: it downloads its
-neighbours' models, starts from their average, and continues at their round.
+"""Gives a current model to a peer that joins a run, or has fallen behind.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
-- the *joint model* is a model of which all peers hold an identical copy;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *donor* is a neighbour that gives its model;
-- the *leaders* are the neighbours to whose round this peer has to jump;
-- the *preparation* is the data preprocessing, which has a version;
-- a `TrainState` is what a peer tells its neighbours about its training. Its `round` counts the
-  completed rounds of this run. `trained` also counts the rounds of the earlier runs whose model
-  this run continues; these alone are called `earlier`. `life` is a state such as `training`.
+The peer downloads its donors' models, starts from their average, and continues at their round.
 
 Rules kept here:
 - a model's weight in the average is its number of training records × (1 + the rounds that trained
@@ -25,7 +12,7 @@ Rules kept here:
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
 - of donors that share the joint model of a plan, only one is asked;
-- a joint model (`Exchange.is_all_or_nothing`) comes from one donor, and belongs to exactly its own
+- with an all-or-nothing exchange, the model comes from one donor, and belongs to exactly its own
   round;
 - a peer whose model has another layout than its neighbours' gets an error and does not train.
 """
@@ -202,8 +189,8 @@ class Bootstrapper:
 
     async def start(self, own_state: TrainState) -> int | None:
         """Replace this peer's model by the average of the neighbours' trained models. If this peer
-        has completed rounds of this run, only the models of its leaders are used. Returns the round
-        to continue at; None if there are no such neighbours.
+        has completed rounds of this run, only the models of its peers to follow are used. Returns
+        the round to continue at; None if there are no such neighbours.
 
         Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
         peer waits a limited time for more than 2b models.
@@ -232,12 +219,12 @@ class Bootstrapper:
         return self._donors(min_round=1 if own_state.trained else 0)
 
     def peers_to_follow(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """Return the leaders (`View.peers_to_follow`); empty if all of them may be Byzantine.
+        """Return `View.peers_to_follow`; empty if all of them may be Byzantine.
         `lead` is how many rounds a neighbour may be ahead before this peer counts as left behind.
 
-        In two cases, only neighbours that are ahead can lead. In async mode, slower peers are at
-        earlier rounds anyway. And a peer that has only dropped out of its group, for example by a
-        pause, has no reason to go back.
+        In two cases, only neighbours that are ahead are followed. In async mode, slower peers are
+        at earlier rounds anyway. And a peer that has only dropped out of its group, for example by
+        a pause, has no reason to go back.
         """
         peers_to_follow = self._local.view.peers_to_follow(
             own_state, lead=lead, rounds=self._rounds
@@ -309,8 +296,8 @@ class Bootstrapper:
             # The algorithm keeps a sum over all peers, as gradient tracking does, and this peer has
             # lost its summand. Publishing a new member entry makes all peers restart that sum.
             self._local.overlay.describe_me()
-        # A joint model belongs to exactly its own round. Otherwise, go to the round that the donors
-        # have reached by now.
+        # The model of an all-or-nothing exchange belongs to exactly its own round. Otherwise, go to
+        # the round that the donors have reached by now.
         if self._is_all_or_nothing:
             round = command.round
             self._counter.jump_to(round)
@@ -391,7 +378,7 @@ class Bootstrapper:
 
 
 def model_parts(job: Job) -> tuple[int, ...]:
-    """Return the parts in which a job's models are fetched: the numbers of the fragments, or only
+    """Return the numbers of the fragments in which a job's models are fetched, or only
     WHOLE_MODEL. With `model.personal`, the shared layers are one fragment.
     """
     count = job.gossip.fragments

@@ -1,11 +1,4 @@
-"""Chooses the model and round with which a peer starts, and lets it catch up after it was away. The
-*leaders* are the neighbours to whose round it has to jump.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *script* is a user's own PyTorch training program, which connects to the daemon.
+"""Chooses the model and round with which a peer starts, and lets it catch up after it was away.
 
 Rules kept here:
 - a peer without a trained model starts from the average of its neighbours' models (`bootstrap`);
@@ -16,8 +9,7 @@ Rules kept here:
 - a peer that took no steps meanwhile takes the others' model, because averaging with its outdated
   model would undo their progress.
 
-With secure aggregation, where all members have the same model, `daemon.job.training.joint_model`
-does this instead.
+With an all-or-nothing exchange, `daemon.job.training.joint_model` does this instead.
 """
 
 from __future__ import annotations
@@ -152,15 +144,15 @@ class CatchUp:
         """Whether this peer can keep its model when it jumps to the round of the `peers_to_follow`.
 
         That needs an algorithm that can average models that have trained apart. This peer must also
-        have trained with others before, its model must not be outdated, and a leader must still be
-        training.
+        have trained with others before, its model must not be outdated, and one of the peers to
+        follow must still be training.
         """
         view = self._local.view
         position = self._local.progress.position
         missed = max(map(view.round_of, peers_to_follow)) - position.round
         if position.has_dropped_out and missed > MAX_MISSED_ROUNDS:
             return False
-        # A leader in the merge, the averaging after the last round, trains no more.
+        # A peer in the merge trains no more.
         states = [view.state(peer) for peer in peers_to_follow if view.merging(peer) is None]
         can_mix_diverged_models = self._job.exchanges_over_rounds
         has_trained_with_others = position.had_partners

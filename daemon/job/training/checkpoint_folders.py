@@ -1,18 +1,7 @@
-"""Lists the checkpoint folders of all runs in the data directory, and decides which earlier run's
-model a new run may continue. The functions that choose among `runs` expect them in the order of
-`saved_runs`: the most recently saved run first.
+"""Lists the runs' checkpoint folders, and decides which earlier model a new run may continue.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
-  folds of a cross-validation;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- the *joint model* is a model of which all peers hold an identical copy;
-- a run *gives way* when it is resubmitted with the algorithm dpsgd in place of scaffold, so that a
-  member with an older release can take part;
-- a *closed* study gives its model only to its sites;
-- *personal* layers (`model.personal`) stay at each peer, and are never sent.
+The functions that choose among `runs` expect them in the order of `saved_runs`: the most recently
+saved run first.
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
@@ -45,7 +34,7 @@ from learner.metadata.checkpoint_metadata import (
 )
 from learner.schema import SchemaError
 
-# The key in the daemon's database for the last run that gave way (`daemon.job.training.defaults`).
+# The store's key for the last run that gave way (`daemon.job.training.defaults`).
 GAVE_WAY = "gave_way"
 OWN_MODEL = (
     "this job would continue run {run}, in which each member has trained its own model. With secure"
@@ -262,11 +251,11 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
         new_recipients := job.study.recipients_beyond(earlier.study.recipients)
     ):
         return CLOSED.format(run=run, further=new_recipients)
-    # Case 2: each member has its own model from the earlier run. A job with a joint model would
+    # Case 2: each member has its own model from the earlier run. An all-or-nothing exchange would
     # give one of these models to all.
     if earlier is None or not exchange_of(earlier).is_all_or_nothing:
         return OWN_MODEL.format(run=run) if exchange_of(job).is_all_or_nothing else ""
-    # Case 3: the earlier run had a joint model, but layers that were personal would now be sent.
+    # Case 3: the earlier run was all or nothing, but layers that were personal would now be sent.
     if not set(earlier.model.personal) <= set(job.model.personal):
         return PERSONAL.format(run=run)
     return ""
@@ -300,7 +289,7 @@ def _model_of(job: Job) -> tuple[object, ...]:
 
 def _has_same_inputs(job: Job, earlier: Job | None) -> bool:
     """Whether the model's inputs mean the same in both jobs. A model is of no use with differently
-    scaled columns, or with another pretrained base model.
+    scaled columns, or with another base.
     """
     before = earlier or Job()
     has_same_base = (job.base and job.base.digest) == (before.base and before.base.digest)

@@ -1,20 +1,8 @@
-"""Performs the last steps of a run: it evaluates, saves and reports the final model. Afterwards it
-watches for reasons to go on.
-
-Members can end with different models, for example after a network split. Then one model *prevails*:
-the model whose holders have together trained the most rounds (`posting.final_models`).
+"""Evaluates, saves and reports a run's final model, and then watches for reasons to go on.
 
 A peer that should have averaged with others and did not reports the state `finished alone`. It
-trains on if the others return. Any other finished peer only replaces its model by a model that
-prevails.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *joint* model is equal at all peers after each round, as with secure aggregation;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *tally* is this peer's count of how much it has trained in a run.
+trains on if the others return. Any other finished peer only replaces its model by one that
+prevails, for example after a network split.
 """
 
 from __future__ import annotations
@@ -86,7 +74,7 @@ class Conclusion:
         self._learner = setup.learner
         self._run = setup.run
         self._job = setup.job
-        self._has_plan = setup.has_plan  # returns whether the run adapts to slow connections
+        self._has_plan = setup.has_plan
         self._exchange = exchange
         self._counter = counter  # keeps the round's number, and finds this peer's partners
         self._ending = ending  # decides whether the run has had its last round
@@ -101,7 +89,7 @@ class Conclusion:
         # Keeps the last model that all these members have trained, in case one stops early.
         self._last_complete = last_complete
         self._round_lock = round_lock  # held while a round or the merge changes the model
-        self._stage = stage  # sets the activity that the job's status shows
+        self._stage = stage
 
     async def conclude(self, reason: str, *, is_new_model: bool) -> None:
         """Evaluate, save and report the final model.
@@ -144,7 +132,7 @@ class Conclusion:
         if tally is None:
             return False
         # Releases before 0.3.0 kept no tally. If one of them has finished the run, the new tally
-        # has the mark OLDER, and has counted no round.
+        # has the gap OLDER, and has counted no round.
         was_finished_by_old_release = OLDER in tally.gaps and not tally.rounds
         return tally.has_final_model or was_finished_by_old_release
 

@@ -1,20 +1,6 @@
-"""Prepares the start of a learner. `Configuration.command` builds the command that loads the job,
-with this peer's part of the data and the earlier runs that it may continue. `Configuration.start`
-takes the learner's reply, and reads the run's stored rounds.
+"""Builds the command that loads a job into a learner, and takes the learner's reply.
 
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *job* is the settings with which all peers train: model, data format and algorithm;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- the *store* is the daemon's database on disk;
-- *private data* are the owner's own, non-public data. The word does not mean differential privacy,
-  which a job uses if `privacy.active` is true;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- a *part* is this peer's shard of a data set that all peers load;
-- the *preparation* is the data preprocessing, which has a version.
+Here, *private data* are the owner's own, non-public data, with or without differential privacy.
 """
 
 from __future__ import annotations
@@ -78,7 +64,7 @@ class Start:
     had_partners: bool  # whether this peer has trained the model with others
     lies: bool  # True if this peer sends forged models, for tests of robustness
     owner: PrivacySettings  # the owner's privacy limits, which hold over all jobs
-    stage: Scope  # sets the activity that the job's status shows
+    stage: Scope
     await_script: Between  # called regularly while the learner waits for a training script
 
 
@@ -93,8 +79,8 @@ class Configuration:
         self._config = config
         self._store = local.store
         self._attachments = attachments
-        # The site (institution) that the last learner was told this peer belongs to; '' if the
-        # model needs no site. None before the first learner, and after a change was reported.
+        # The site that the last learner was told this peer belongs to; '' if the model needs no
+        # site. None before the first learner, and after a change was reported.
         self._site: str | None = None
 
     def folder(self, posted: PostedJob) -> Path:
@@ -163,7 +149,7 @@ class Configuration:
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if has_many_columns else job.to_json()
-        # The last run that was resubmitted for a member with an older release (`defaults`), or ''.
+        # The last run that gave way, or ''.
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         self._site = self._site_in(job)
         return Configure(

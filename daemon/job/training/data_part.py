@@ -1,12 +1,8 @@
-"""Choose this peer's part of a shared data set.
+"""Chooses this peer's part of a data set that all peers load (`partition`), as in demos.
 
-This applies to jobs in which all peers load one data set and each trains on a part of it
-(`partition`), as in demos and experiments.
-
-A *part* is one shard of the data set. The peer's configuration can name its part. Otherwise the
-peer claims the lowest part that no live member claims. It publishes the claim in its `MemberEntry`,
-its entry in the member table. If two peers claim the same part, the peer with the lower id keeps
-it. Parts are numbered from 0 here, and from 1 in texts for users.
+The peer's configuration can name its part. Otherwise the peer claims the lowest part that no live
+member claims, and publishes the claim in its member entry. If two peers claim the same part, the
+peer with the lower id keeps it. Parts are numbered from 0 here, and from 1 in texts for users.
 """
 
 from __future__ import annotations

@@ -1,14 +1,4 @@
-"""Writes an entry into the audit log for each run that uses this peer's data, with the approval
-that allows it. The *audit log* is the owner's file of approvals, changes and exports.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+"""Enters each run that uses this peer's data into the audit log, with the approval for it.
 
 Rules kept here:
 - the entry is on the disk before a learner starts, or a script contributes to its first total. If
@@ -95,7 +85,6 @@ def _approval_of(board: JobBoard, posted: PostedJob) -> dict[str, str]:
     if posted.run == approval.run:
         approval_kind = "of this run"
     elif approval.kind:
-        # The owner has approved all later jobs of this kind in advance.
         approval_kind = "standing"
     else:
         approval_kind = "the same job again"

@@ -1,31 +1,19 @@
-"""Chooses the training algorithm for a job whose file names no algorithm, and tells all members
-that gossipd made this choice. This applies only to jobs that users' own training programs
-(*scripts*) train.
+"""Chooses the algorithm for a script's job whose file names none, and tells all members so.
 
-The choice is between scaffold, which corrects the drift between sites, and plain dpsgd. If the job
-does not say how to send its models either, it gets a *plan*: automatic compression for slow
-connections (`daemon.job.exchange.planner`).
+The choice is between scaffold and plain dpsgd; `learner.job.defaults` has the rule. If the job does
+not say how to send its models either, it gets a plan.
 
-`learner.job.defaults` has the rule. A *posted* (submitted) job always names its algorithm, so that
-a member with an older release can read the job if it uses dpsgd. The job's author sends the rest
-separately, as a `Choice` in a notice on the topic DEFAULTS: which settings the file *left open* for
-gossipd to choose, why the job does not use scaffold, whether it has a plan, and what the file says
-about a run's length (`daemon.job.training.templates`).
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *author* of a job is the member that submitted it;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- *totals* are sums over the records of all sites, from which a study computes its statistics.
+A posted job always names its algorithm, so that a member with an older release can read the job if
+it uses dpsgd. The leader sends the rest separately, as a `Choice` in a notice on the topic
+DEFAULTS. It says, for example, which settings the file *left open* for gossipd to choose.
 
 Rules kept here:
 - a copy of the current job leaves the same settings open as the current job, except the settings
   whose values it changes. Scripts and `job.repeat` submit such copies;
 - the leader's script changes the choice only before the run has trained;
-- if a member with an older release joins a run that got scaffold by default, the author submits it
-  again with dpsgd. First the run *gives way*: its notice says so, and each peer saves every round,
-  from which the new run goes on at the same round;
+- if a member with an older release joins a run that got scaffold by default, the run gives way.
+  Before the leader submits it again, its notice says so, and each peer saves every round. The new
+  run then goes on at the same round;
 - a run does not give way while the job is paused, stopped or unapproved here, because a submission
   would end these states. A run with totals does not give way once it has begun, because the totals
   would be lost.
@@ -67,8 +55,7 @@ from learner.job.plans import leaves_graph, may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
-# How often the members' versions are checked. Their changes do not wake the tasks of a job that
-# runs beside the network's first job.
+# How often the members' versions are checked. Their changes do not wake the tasks of an added job.
 POLL_S = 1.0
 # A guess at how long the other peers need to hear that a run gives way, and to save a small model.
 # A peer that is later takes its neighbours' model, as after a crash.
@@ -86,7 +73,7 @@ class Choice:
     - `script`: what the leader's script has reported about itself.
     - `gives_way`: true if the run is about to be replaced by a run with dpsgd.
     - `plans`: true if models are sent as with the setting `plan.auto`.
-    - `length`: what the author's file says about a run's length. None from release 0.5.0, which
+    - `length`: what the leader's file says about a run's length. None from release 0.5.0, which
       does not send it.
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
     - `scales_steps`: true if `scaffold` may scale the steps, as in all runs since 0.7.0.
@@ -141,18 +128,18 @@ Post = Callable[[Job, Choice], Awaitable[PostedJob]]
 
 
 def choice_of(notices: Notices, posted: PostedJob | None) -> Choice | None:
-    """Return the choice for a run; None if its author has announced none."""
+    """Return the choice for a run; None if the leader has announced none."""
     if posted is None or not posted.job.trains_script:
         return None
     for notice in notices.of_all(DEFAULTS.name, posted.run):
-        # Only the author's notice counts. A network without certificates names no author.
+        # Only the leader's notice counts. A network without certificates names no leader.
         if posted.brief()["author"] in (None, notice.peer):
             return DEFAULTS.value_of(notice.text)
     return None
 
 
 def has_plan(notices: Notices, posted: PostedJob) -> bool:
-    """Whether a run's job names a plan, or its author has announced one."""
+    """Whether a run's job names a plan, or the leader has announced one."""
     if posted.job.plan.is_named:
         return True
     choice = choice_of(notices, posted)
@@ -176,7 +163,7 @@ class Defaults:
         self._protocols = protocols
 
     def current(self) -> Choice | None:
-        """Return the choice for the current run; None if its author has announced none."""
+        """Return the choice for the current run; None if the leader has announced none."""
         return choice_of(self._notices, self._board.posted)
 
     def choose(
@@ -292,12 +279,12 @@ class Defaults:
             # Only a run for which gossipd has chosen scaffold can give way.
             if posted is None or choice is None or not (uses_scaffold and choice.keys):
                 await self._local.news()
-            # At the author: check regularly whether a member cannot read the job.
+            # At the leader: check regularly whether a member cannot read the job.
             elif posted.run == self._board.own_run:
                 if member := self._excluded_member(posted):
                     await self._give_way(posted, choice, member, save, post)
                 await trio.sleep(POLL_S)
-            # At the other peers: the author has announced the replacement, so keep a current
+            # At the other peers: the leader has announced the replacement, so keep a current
             # checkpoint.
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
@@ -330,7 +317,7 @@ class Defaults:
 
         def would_train(peer: str) -> bool:
             entry = local.overlay.members.get(peer)
-            # The table of a job that was added later has only that job's members.
+            # The table of an added job has only that job's members.
             has_learner = entry is None or entry.learner
             return has_learner and local.closed_group.admits(peer)
 

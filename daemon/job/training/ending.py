@@ -1,17 +1,5 @@
 """Decides whether a run has had its last round, and why. The `Loop` asks before each round.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- the *joint model* is a model of which all peers hold an identical copy;
-- in a *sync* (lockstep) job, neighbours train the same round at the same time and wait for each
-  other;
-- a model *prevails* if members end with different models, and its holders have together trained the
-  most rounds. The others then adopt it.
-
 Rules kept here:
 - rounds that a peer has repeated alone count towards the job's rounds;
 - a run of training scripts ends when all of them have ended. A member that is interrupted then (it
@@ -19,7 +7,7 @@ Rules kept here:
 - a peer whose script has ended does not run ahead of the peers that still train. Its rounds take no
   time, so it would use up the job's rounds;
 - a peer ends at once if others have finished with a model that would prevail over its own anyway;
-- a run with a joint model also ends when too few members can still add an update. It would wait for
+- an all-or-nothing run also ends when too few members can still add an update. It would wait for
   ever otherwise: secure aggregation needs a minimum number of updates, and peers with an ended
   script or a spent privacy budget add no update.
 """

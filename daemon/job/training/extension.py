@@ -1,20 +1,7 @@
-"""Defines `Extension`, the interface through which the study package adds its own work to a job.
+"""The interface through which the study package adds its own work to a job.
 
-The code in `daemon.job` only trains models. A *study* is a job that lists the institutions that
-take part (its *sites*). It can also compute *totals*: sums over the records of all sites. From
-these follows the study's *answer*: its statistics, and the evaluation of its model. The study
-package does this with the job's learner and links. `daemon.application` gives each job an
-extension.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- the *doctor* is the command `gossipctl doctor`, which lists problems (*findings*) with their
-  remedies;
-- *held-out* records are used for evaluation, and not for training.
+The code in `daemon.job` only trains models. The study package also computes totals, and from them a
+study's answer, with the job's learner and links. `daemon.application` gives each job an extension.
 """
 
 from __future__ import annotations

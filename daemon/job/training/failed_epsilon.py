@@ -1,14 +1,15 @@
-"""Finds the stored runs whose differential privacy guarantee ε did not hold, so that the user can
-be warned. A *run* is one training of a job. The affected runs had differential privacy and
-`data.augment`, and were trained before release 0.3.0.
+"""Finds the stored runs whose guarantee ε did not hold, so that the user can be warned.
+
+The affected runs had differential privacy and `data.augment`, and were trained before release
+0.3.0.
 
 Those releases derived each picture's augmentation from the job's seed and the picture's position.
 So adding one picture changed all pictures after it, and a step's gradient sum moved by many times
 the clipping norm.
 
-A run counts as sound only if this peer has marked it in its database (the *store*) before its first
-private step. So a run that an earlier release has begun stays reported, even if it goes on here or
-comes from a backup.
+A run counts as sound only if this peer has marked it in the store before its first private step. So
+a run that an earlier release has begun stays reported, even if it goes on here or comes from a
+backup.
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Detects a learner that fails repeatedly, and tells the user, so that automatic restarts do not
-hide the problem. The *learner* is the daemon's child process that trains a job. A *run* is one
-training of a job.
+"""Detects a learner that fails repeatedly, so that automatic restarts do not hide the problem.
 
 The supervisor restarts a learner after each failure, and passes the failure to `Failures`.
 

@@ -1,18 +1,7 @@
-"""Handles two things before a job's first round: the progress of computing features, and the wait
-for members that are not ready (`FirstRound`).
+"""Shows the progress of computing features, and lets the first round wait for other members.
 
-A job can train on top of a frozen pretrained model, its *base*. The learner then first computes the
-base's outputs (the *features*) for all records, which may take hours (`learner.data.features`). A
-member that does so is *preparing*.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
-  folds of a cross-validation;
-- the *first weights* are the initial model, which all scripts download from one peer, the *donor*.
+In a job with a base, the learner first computes the base's features for all records, which may take
+hours (`learner.data.features`). A member that does so is *preparing*.
 
 Rules kept here:
 - computing the features has no time limit. The owner sees the progress, and can pause or stop

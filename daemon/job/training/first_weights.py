@@ -1,24 +1,20 @@
-"""Chooses the initial weights (the *first weights*) for a new run that users' own training programs
-(*scripts*) train.
+"""Chooses the first weights for a new run of scripts.
 
 Scripts choose their initial weights themselves, and models that begin differently cannot be
-averaged well. So all peers copy the weights of one peer, the *donor*. In this module, the *founder*
-is the member that submitted the job. A *run* is one training of a job, the *learner* is the child
-process that holds the model, and a model's *layout* is the names and shapes of its tensors. With
-secure aggregation, all members share one *joint* model.
+averaged well. So all peers copy the weights of one donor.
 
 Rules kept here:
-- the donor is the founder, because its script may have a pretrained model. If the founder has no
+- the donor is the leader, because its script may have a pretrained model. If the leader has no
   script, the donor is the live member with the lowest id;
-- the founder's script is awaited for LEADER_S, and as long as training could not begin anyway;
-- a neighbour that has already begun to train is preferred to both, even by the founder, because
+- the leader's script is awaited for LEADER_S, and as long as training could not begin anyway;
+- a neighbour that has already begun to train is preferred to both, even by the leader, because
   that neighbour would not change its model;
 - releases before LEADER_SINCE always wait for the member with the lowest id. A peer does the same
-  if the founder is its neighbour and runs such a release;
+  if the leader is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same weights by themselves;
-- with a joint model, a script's own weights are used only when enough scripts are there to train,
-  and no neighbour has begun;
+- with an all-or-nothing exchange, a script's own weights are used only when enough scripts are
+  there to train, and no neighbour has begun;
 - a peer that has the donor's weights already, from the same seed or pretrained model, fetches
   nothing. Only a peer that offers first weights sends their hash, so the other peers' own weights
   stay unknown. With differential privacy or secure aggregation, no hash is sent and all peers
@@ -42,17 +38,17 @@ from learner.job.settings import Job
 from learner.protocol.messages import HashModel, ModelHashed, ScriptTold, TellScript
 from overlay.wire.entries import State as MemberState
 
-LEADER_SINCE = 18  # the first protocol version that prefers the founder's weights
-# How long to wait for the founder's script. A guess at how long a script needs to load a pretrained
-# model and its data. The founder may have no script.
+LEADER_SINCE = 18  # the first protocol version that prefers the leader's weights
+# How long to wait for the leader's script. A guess at how long a script needs to load a pretrained
+# model and its data. The leader may have no script.
 LEADER_S = 120.0
 # How long a script waits for the weights of the member with the lowest id; it may have no script.
 LOWEST_ID_S = 10.0
 RETRY_S = 1.0
 MAX_NAMED = 3  # members in a sentence
-STORED = "first_weights"  # the database's key for the status text about the first weights
+STORED = "first_weights"  # the store's key for the status text about the first weights
 SILENT_WAIT = ""  # in place of a reason: wait, but show no reason in the status
-# States of a founder whose script may still attach.
+# States of a leader whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
 StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
@@ -64,7 +60,7 @@ class FirstWeights:
     def __init__(
         self, local: LocalPeer, learner: Learner, *, run: str, job: Job, leader: str | None
     ) -> None:
-        """`leader` is the job's author, None in a network without certificates."""
+        """`leader` is None in a network without certificates."""
         self._local = local
         self._learner = learner
         self._run = run
@@ -95,8 +91,7 @@ class FirstWeights:
         """Take a neighbour's weights, or wait until it is clear that this peer's own weights are
         the first weights.
 
-        `start_from` downloads a donor's model. `is_all_or_nothing` is true if the job has a joint
-        model.
+        `start_from` downloads a donor's model.
         """
         local = self._local
         began = trio.current_time()
@@ -107,8 +102,8 @@ class FirstWeights:
             return
         own_sha256 = await self._hash()
         while True:
-            # Step 1: if a neighbour has begun, take its weights; prefer the founder. With a joint
-            # model, try all such neighbours. Equal hashes save the download.
+            # Step 1: if a neighbour has begun, take its weights; prefer the leader. With an
+            # all-or-nothing exchange, try all such neighbours. Equal hashes save the download.
             begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
             donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
             for donor in donors if is_all_or_nothing else donors[:1]:
@@ -121,8 +116,8 @@ class FirstWeights:
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
             # Step 2: no weights have arrived. Decide whether to wait for another peer's script.
-            # None means not to wait. A joint model has further reasons to wait, which also replace
-            # a SILENT_WAIT.
+            # None means not to wait. An all-or-nothing exchange has further reasons to wait, which
+            # also replace a SILENT_WAIT.
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_given_out(donors) or wait_reason
@@ -209,7 +204,7 @@ class FirstWeights:
             return None
         if reason := self._why_wait_for_leader(states, ready, waited_s):
             return reason
-        # The founder is not awaited, so the lowest id wins. At first, wait for any live member with
+        # The leader is not awaited, so the lowest id wins. At first, wait for any live member with
         # a lower id. After LOWEST_ID_S, wait only for those whose scripts are attached.
         live = {entry.peer_id for entry in overlay.members.live() if entry.learner}
         others = ready if waited_s > LOWEST_ID_S else live
@@ -232,7 +227,7 @@ class FirstWeights:
     def _why_wait_for_leader(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
-        """Say why this peer waits for the founder's script; '' if it does not wait. `ready` has the
+        """Say why this peer waits for the leader's script; '' if it does not wait. `ready` has the
         neighbours whose scripts have a model that fits this peer's.
         """
         local = self._local
@@ -243,16 +238,16 @@ class FirstWeights:
             for member in overlay.members.members()
             if member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
-        # Do not wait for a founder that does not train, is blocked, or runs an older release.
+        # Do not wait for a leader that does not train, is blocked, or runs an older release.
         if leader is None or leader not in learner_ids or local.trust.blocks(leader):
             return ""
         if leader in overlay.links and overlay.version_of(leader) < LEADER_SINCE:
             return ""
         state = states.get(leader)
         if state is not None and state.layout and leader not in ready:
-            return ""  # the founder's model does not fit this peer's
+            return ""  # the leader's model does not fit this peer's
         reason = f"waiting for the first weights from the script of {local.name_of(leader)}"
-        # The founder's script is attached, and is about to begin.
+        # The leader's script is attached, and is about to begin.
         if leader in ready and states[leader].life is State.STARTING:
             return reason
         # While training could not begin anyway (too few peers, or a pause), waiting costs nothing.
@@ -264,6 +259,6 @@ class FirstWeights:
             return f"{reason}; {present} of at least {needed} peers are here"
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
-        # Otherwise wait at most LEADER_S, and only while the founder's script may still attach.
+        # Otherwise wait at most LEADER_S, and only while the leader's script may still attach.
         may_come = leader in live and (state is None or state.life in EXPECTED)
         return f"{reason}, at most {LEADER_S:g} s" if may_come and waited_s < LEADER_S else ""

@@ -1,11 +1,11 @@
-"""Chooses the version of `model.freezing` for a run. A job can freeze a model's *body* and train
-only its *head*. The *version* names how a model is divided into these parts, and the peers of a run
-should all use the same version:
+"""Chooses the version of `model.freezing` for a run.
+
+A job can freeze a model's body and train only its head. This version says how a model is divided
+into the two, and the peers of a run should all use the same one:
 - AS_RELEASED (1), of gossipd 0.1: the head is the layer that was assigned last;
 - BY_OUTPUTS (2): the head is the layer that gives the outputs.
 
-A job that names no version has `model.freezing` 0. A *run* is one training of a job. A *base* is a
-pretrained model, and a *script* is a user's own training program.
+A job that names no version has `model.freezing` 0.
 
 Rules kept here:
 - a job that names a version uses it. For a job with a base, the version makes no difference;

@@ -1,12 +1,6 @@
-"""Brings a peer to the *joint model*: the one model that all members share in a job with secure
-aggregation (`Exchange.is_all_or_nothing`). A *donor* is a neighbour that gives its model, and the
-*leaders* are the neighbours whose joint model is later than this peer's.
+"""Brings a peer to the joint model of an all-or-nothing exchange, which all members share.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- an *exchange* is the part of a round that sends and receives models.
+Here, the peers to follow are the neighbours whose joint model is later than this peer's.
 
 Rules kept here:
 - a peer that joins, returns or has missed a round takes the model of one donor, bit for bit. It
@@ -30,7 +24,7 @@ from daemon.job.training.first_weights import FirstWeights, StartFrom
 
 class JointModel:
     """Brings one run to the joint model. It has the same methods as `CatchUp`, which does this work
-    for jobs without a joint model.
+    for all other exchanges.
     """
 
     def __init__(
@@ -106,7 +100,7 @@ class JointModel:
         """Take the model of one of the `peers_to_follow`.
 
         Returns True even if the model did not arrive, so that the caller does not train: there may
-        be other leaders, and an update of an outdated model is of no use.
+        be other peers to follow, and an update of an outdated model is of no use.
         """
         local = self._local
         donor = self._starting_after_own_id(peers_to_follow)[0]
@@ -116,8 +110,8 @@ class JointModel:
             self._exchange.on_not_given(donor)
             return True
         await self._exchange.take_up_model()
-        # The same donor has given the same round again, and still leads. So its model is not what
-        # it announced.
+        # The same donor has given the same round again, and is still ahead. So its model is not
+        # what it announced.
         if self._last_taken == (donor, round) and donor in self.peers_to_follow():
             self._exchange.on_not_given(donor)
         self._last_taken = donor, round

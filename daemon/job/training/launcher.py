@@ -1,16 +1,6 @@
-"""Starts one learner, loads the job into it, and runs it to its end. The *learner* is the daemon's
-child process that holds the model and runs PyTorch.
+"""Starts one learner, loads the job into it, and runs it to its end.
 
-`daemon.job.training.supervisor` calls this module. It decides when a learner may run, and what
-happens after a failure.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- the *stage* sets the activity that the job's status shows;
-- the *extension* is the study package's part of a job, which computes the totals;
-- a learner's *reach* is the files that its sandbox allows.
+`daemon.job.training.supervisor` decides when a learner may run, and what happens after a failure.
 """
 
 from __future__ import annotations
@@ -173,8 +163,7 @@ class Launcher:
     ) -> Start:
         """Make the learner load the job, its data and a checkpoint.
 
-        `runs` are the saved runs whose model the job may continue. `preparation` has the version of
-        the data preprocessing.
+        `runs` are the saved runs whose model the job may continue.
         """
         configuration = self._configuration
         self.is_configured = False

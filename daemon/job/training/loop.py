@@ -1,27 +1,15 @@
-"""Runs the main loop of a run. It waits until training may go on, catches up with the others if
-necessary, does a round and records it. After the last round it merges the models and concludes.
+"""The main loop of a run.
 
-The *leaders* are the neighbours to whose round this peer has to jump. With secure aggregation, all
-members share one *joint* model.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- an *exchange* is the part of a round that sends and receives models;
-- the *preparation* is the data preprocessing, which has a version.
+It waits until training may go on, catches up with the others if necessary, does a round and records
+it. After the last round it merges the models and concludes.
 
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average of its neighbours' models. Until then
   it sends no model, is not averaged with, and it does not count for `min_peers`;
 - a study's first round waits for its sites;
 - below `min_peers`, training waits and continues automatically when enough peers are present;
-- before and after its end, a peer takes any later joint model, so that all end with the same model.
+- with an all-or-nothing exchange, a peer takes any later joint model, before and after its end, so
+  that all end with the same model.
 """
 
 from __future__ import annotations
@@ -86,8 +74,8 @@ OTHER_LAYERS = (
     "this peer's script trains other layers than that of {}, so their models are not mixed."
     " Unfreeze the same layers in the same round at all peers, for example by peer.steps_done"
 )
-# A peer that continues a run, or begins one of a script's series of runs (an experiment), waits at
-# most this long for the first links. Without them it would do short rounds alone.
+# A peer that continues a run, or begins a run of an experiment, waits at most this long for the
+# first links. Without them it would do short rounds alone.
 FIRST_LINK_S = 10.0
 CHECK_S = 1.0  # how often a wait with a time limit is checked
 
@@ -139,7 +127,6 @@ class Loop:
         self._ledger = ledger  # reserves and counts the budget of differential privacy
         self._optimizers = optimizers
         self._round_lock = round_lock
-        # Shows in the status what the loop is doing or waiting for.
         self._stage = start.stage
         # Waits until a training script connects, after the previous script was lost.
         self._await_script = start.await_script
@@ -190,8 +177,8 @@ class Loop:
             lies=start.lies,
         )
         # The parts that get this peer a model: `FirstWeights` for the initial weights,
-        # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for following the
-        # leaders.
+        # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for joining the
+        # peers to follow.
         leader = start.posted.brief()["author"]
         first_weights = FirstWeights(local, learner, run=setup.run, job=job, leader=leader)
         self._first_weights = first_weights
@@ -232,7 +219,7 @@ class Loop:
             stage=start.stage,
             folder=start.folder,
         )
-        # The exchange, if it can train only in a group (secure aggregation); otherwise None.
+        # The exchange, if it can train only in a sum group; otherwise None.
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
         # Says for which members the first round has to wait.
         self._first_round = FirstRound(
@@ -252,9 +239,9 @@ class Loop:
             # Step 1: wait until a round may begin, and check that the neighbours' models fit.
             await self._wait_until_ready()
             await self._check_layout()
-            # Step 2: catch up. After a network split, the leaders can be in an earlier round than
-            # this peer; then the run restarts. If their models do not arrive, train a round anyway,
-            # except with a joint model.
+            # Step 2: catch up. After a network split, the peers to follow can be in an earlier
+            # round than this peer; then the run restarts. If their models do not arrive, train a
+            # round anyway, unless the exchange is all or nothing.
             if peers_to_follow := self._catch_up.peers_to_follow():
                 if self._catch_up.goes_back(peers_to_follow):
                     await self._checkpoints.save()
@@ -388,7 +375,7 @@ class Loop:
         # peers that still train.
         if still_training := self._ending.awaited_by_idle_peer():
             return self._wait_for_training("the script has ended here, but not at", still_training)
-        # With secure aggregation: there is no group with which this peer could sum its update.
+        # With secure aggregation: there is no sum group in which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
         # Partners may have begun a turn before one was lost. Missing it would cost the joint model.
@@ -591,7 +578,8 @@ class Loop:
         # Step 3: let the learner finish its training, which may change the model once more.
         async with self._round_lock:
             has_finished = await self._work.finish(self._stage)
-        # Step 4: merge (a joint model is equal at all peers already), then save and report.
+        # Step 4: merge, then save and report. With an all-or-nothing exchange, the models are equal
+        # already.
         if not is_all_or_nothing and self._local.ends_with_merge(self._job):
             await self._merge()
         await self._conclusion.conclude(reason, is_new_model=is_all_or_nothing or has_finished)

@@ -1,20 +1,7 @@
-"""Decides whether a job is waiting only for people, so that it can let this peer's other jobs go
-first.
+"""Decides whether a job waits only for people, so that this peer's other jobs can go first.
 
-A job waits for people if someone has to approve it, join it, start a daemon or a training script,
-repair their data, or end a pause.
-
-Terms:
-- the *learner* is the process that trains one job. A job needs a *place* to have a learner, and a
-  peer has few places. A job *gives way* when it leaves its place to another job;
-- a *turn* is a period of ten minutes. If more jobs want a place than there are, they take turns;
-- a *reason code* (`learner.job.reasons`) tells the other members why a peer does not train;
-- the *roster* lists a study's sites, each with its state (`Standing`);
-- the *owner* is the person or organization that runs a peer;
-- a *study* is a job that lists the institutions that take part, its *sites*;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- *totals* are sums over the records of all sites, from which a study computes its statistics;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
+A job waits for people if someone has to approve it, join it, start a daemon or a script, repair
+their data, or end a pause. It then gives up its place if another job wants it (`Status.gives_way`).
 
 Rules kept here:
 - the decision does not depend on a running learner. Otherwise a job that has just given up its
@@ -22,8 +9,8 @@ Rules kept here:
 - a member that trains another job, or is loading this one, will become ready without any person. So
   two peers never wait for each other;
 - only a learner shows that this peer's own data or script are missing. Such a fault is remembered
-  until the owner acts or the next turn begins. Then the job tries again;
-- a job with a learner gives way only after GRACE_S, so that a restart elsewhere costs nothing.
+  until the owner acts or the next time slice begins. Then the job tries again;
+- a job with a learner keeps its place for GRACE_S, so that a restart elsewhere costs nothing.
 """
 
 from __future__ import annotations
@@ -70,7 +57,8 @@ class PeopleWait:
         # The status that describes a fault of this peer's own data or script, or None.
         self._own_fault: Status | None = None
         self._time_slice = 0
-        # The last run that has finished here. A job that gives way shows another state.
+        # The last run that has finished here. A job that has given up its place shows another
+        # state.
         self._finished_run = ""
 
     def try_again(self) -> None:
@@ -83,7 +71,7 @@ class PeopleWait:
 
     def update(self, job: Job | None, time_slice: int) -> None:
         """Compute `status` again. `job` is None while the job may not run here for another reason.
-        `time_slice` is the number of the current turn.
+        `time_slice` is the number of the current time slice.
         """
         if job is None or time_slice != self._time_slice:
             self._time_slice = time_slice
@@ -109,7 +97,7 @@ class PeopleWait:
         progress = self._local.progress
         if progress.state.is_finished:
             self._finished_run = progress.run
-        # A job that gives way has no learner that could show a fault, so keep the remembered fault.
+        # A job without a place has no learner that could show a fault, so keep the remembered one.
         if progress.status.gives_way:
             return
         self._own_fault = None
@@ -197,7 +185,7 @@ class PeopleWait:
 
 
 def _giving_way(reason: Message, code: str = reasons.TIME_SLICE) -> Status:
-    """Return the status of a job that gives way. The default `code` tells the other members that
-    this peer will become ready without any person.
+    """Return the status of a job that gives up its place. The default `code` tells the other
+    members that this peer will become ready without any person.
     """
     return Status(State.STOPPED, reason.with_remedies(MEANWHILE), code, gives_way=True)

@@ -1,13 +1,12 @@
 """Decides which of this peer's jobs may train now.
 
-A job trains in a child process, its *learner*. Only `learner.jobs_at_once` learners may run at a
-time. The right to run a learner is called a *place*. If more jobs want a place, they take *turns*
-of TIME_SLICE_S seconds. Each job's supervisor asks `Places.has` before it starts a learner, and
-while the learner runs.
+A peer has `learner.jobs_at_once` places. If more jobs want one, they get time slices of
+TIME_SLICE_S. Each job's supervisor asks `Places.has` before it starts a learner, and while the
+learner runs.
 
 Rules kept here:
-- all peers assign the turns by the clock and in the same order, so that all peers of a job train it
-  at the same time;
+- all peers assign the time slices by the clock and in the same order, so that all peers of a job
+  train it at the same time;
 - a job that waits for an action of people, such as an approval (`people`), goes last. Among the
   others, a job with a higher priority goes first;
 - a finished job keeps its learner, which can give the model to other peers, until another job needs
@@ -46,7 +45,7 @@ class Places:
 
     @property
     def time_slice(self) -> int:
-        """The number of the current turn."""
+        """The number of the current time slice."""
         return int(self._clock() // TIME_SLICE_S)
 
     def set_waiting(self, job: str, is_waiting: bool) -> None:
@@ -80,10 +79,10 @@ class Places:
         )
 
     def _by_precedence(self) -> list[str]:
-        """Return the jobs that want a place, in the order in which they get places in this turn."""
+        """Return the jobs that want a place, in the order in which they get places now."""
         all_jobs = self._order()
         time_slice = self.time_slice
-        # Rotate the common order by one position in each turn.
+        # Rotate the common order by one position in each time slice.
         position_by_job = {
             job: (index - time_slice) % len(all_jobs) for index, job in enumerate(all_jobs)
         }
@@ -97,7 +96,7 @@ class Places:
         )
 
     async def run(self) -> None:
-        """Wake all jobs at the start of each turn, if they compete for places. Runs until
+        """Wake all jobs at the start of each time slice, if they compete for places. Runs until
         cancelled.
         """
         while True:

@@ -1,18 +1,10 @@
-"""Chooses the version of the data preparation for a run. The *preparation* turns records into a
-model's inputs (`gossipd.inputs.preparation`). It is the data preprocessing. It has changed between
-releases, and a trained model needs the version with which it was trained.
+"""Chooses the version of the preparation (`gossipd.inputs.preparation`) for a run.
+
+The preparation has changed between releases, and a trained model needs the version with which it
+was trained.
 
 The versions are numbered from 1: AS_STORED, AS_SEEN, BY_RECORD, WHOLE, and later ones. UNNAMED is
 the version of a job that names none, and equals AS_SEEN. UNKNOWN (0) stands for no version.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- the *store* is the daemon's database on disk;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *base* is a pretrained model that a job builds on;
-- `page=` gives a message's wording for the peer's web page, in place of that for the terminal.
 
 Rules kept here:
 - a job that names a version uses it. Any other run keeps the version with which it began here;

@@ -1,15 +1,14 @@
 """Frees disk space: reduces the checkpoints of old finished runs to their models.
 
-A *run* is one training of a job. Its checkpoint holds the model and the *training state* of the
-algorithm and the optimizer. A new run continues only the newest run that fits
-(`checkpoint_folders`). So a finished run needs its training state only until a later run of the
-same model has finished; the later run *supersedes* it. A finished run in a script's series of runs
-(an experiment) is never trained again, so any later run supersedes it.
+A checkpoint also holds the *training state* of the algorithm and the optimizer. A new run continues
+only the newest run that fits (`checkpoint_folders`). So a finished run needs its training state
+only until a later run of the same model has finished, which *supersedes* it. A finished run of an
+experiment is never trained again, so any later run supersedes it.
 
 Rules kept here:
-- the daemon's database lists the finished runs that still have their training state. Only these
-  runs are examined, so the end of a run does not get slower as a sweep adds more runs. Runs that an
-  earlier release has finished are not in the list;
+- the store lists the finished runs that still have their training state. Only these runs are
+  examined, so the end of a run does not get slower as a sweep adds more runs. Runs that an earlier
+  release has finished are not in the list;
 - a run leaves the list only after its checkpoint is replaced. After a crash or with a full disk,
   the end of the next run tries again.
 """
@@ -25,7 +24,7 @@ from daemon.job.training.checkpoint_folders import drop_older_checkpoints, saved
 from learner.metadata.checkpoint_contents import drop_training_state
 from learner.metadata.checkpoint_metadata import NoCheckpoint
 
-# The database key for that list.
+# The store's key for that list.
 WITH_STATE = "runs_with_state"
 
 

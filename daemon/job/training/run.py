@@ -1,5 +1,4 @@
-"""Builds the parts of one run (one submission of a job) at this peer, once a learner has loaded the
-job. `Run` also answers the requests that the owner and the neighbours make during the run.
+"""Builds the parts of one run, and answers the owner's and the neighbours' requests during it.
 
 Theory of operation. A run starts from the average of the neighbours' models, or from its own model
 if this peer has trained with them before (`catch_up`), then repeats rounds (`loop`). A lockstep
@@ -10,24 +9,6 @@ waits for the end of the round.
 
 Neighbours can fetch a model or a message only through `Run.provide`, behind the job's gate
 (`daemon.job.state.gate`).
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- a *blob* is a large payload, such as a model, that a neighbour fetches by the name of its
-  *stream*;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- an *exchange* is the part of a round that sends and receives models;
-- the *joint model* is a model of which all peers hold an identical copy;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- the *gate* (`daemon.job.state.gate`) decides which messages may leave this peer;
-- a round's *message* is the model or update that a peer offers to its partners;
-- a *notice* is a member's signed statement to all other members;
-- `local` is the state that the job's tasks share. `local.touch()` wakes the tasks that wait for a
-  change of it, and `local.report` records an event for the owner;
-- `configured` is the learner's reply after it has loaded the job: the model's size, its *layout* (a
-  digest of the tensors' names and shapes), and the round of its checkpoint.
 """
 
 from __future__ import annotations
@@ -137,9 +118,8 @@ class Run:
         watched = self._watched
 
         def is_planned() -> bool:
-            """Whether the run has a *plan*, by which peers compress their messages on slow
-            connections. A peer that forges its messages for tests (`lies`) uses no plan, because it
-            sends each neighbour a whole model.
+            """Whether the run has a plan. A peer that forges its messages for tests (`lies`) uses
+            none, because it sends each neighbour a whole model.
             """
             return not start.lies and has_plan(notices, start.posted)
 
@@ -313,7 +293,8 @@ class Run:
         # number of records, which mean nothing here.
         if want.stream == TENSORS:
             return Blob(0, self._configured.layout, 0, self._tensors)
-        # With a joint model, always serve: a slower member may need a part of the last secure sum.
+        # With an all-or-nothing exchange, always serve: a slower member may need a slice of the
+        # last secure sum.
         if not self.exchange.is_all_or_nothing:
             self._check_serving()
         if want.stream == MERGE:

@@ -1,22 +1,11 @@
-"""Decides when a job's learner runs, and restarts the learner after a failure. The *learner* is the
-daemon's child process that holds the model and runs PyTorch.
-
-A peer's jobs take *turns* if there are more of them than learners may run (`places`). An *obstacle*
-is the status that says why no learner is started.
+"""Decides when a job's learner runs, and restarts the learner after a failure.
 
 Two tasks run side by side. `supervise` waits until the job may run, runs a learner inside the
 cancel scope `_job_scope`, and repeats. `obey` watches for reasons to end that learner. It ends the
 learner by cancelling the scope, as the owner's commands do. That does not end the run: if the job
 is still the same, the next learner continues from the run's checkpoint.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *owner* is the person or organization that runs a peer;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- a *base* is a pretrained model that a job builds on;
-- a *place* is the right to run a learner;
-- the *extension* is the study package's part of a job, which may need the learner for statistics.
+An *obstacle* is the status that says why no learner is started.
 
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
@@ -191,8 +180,8 @@ class Supervisor:
             await ended.wait()
 
     async def obey(self) -> None:
-        """End the learner when the job is stopped at all peers or another job has its turn, and
-        start it again when the job continues. Runs until cancelled."""
+        """End the learner when the job is stopped at all peers or another job gets its place,
+        and start it again when the job continues. Runs until cancelled."""
         local = self._local
         # `local.stopped_for_all` says by whom the job is stopped at all peers, or is ''.
         was_stopped = False
@@ -206,7 +195,7 @@ class Supervisor:
             # the run is loaded. There is no checkpoint to save yet.
             is_computing_features = local.progress.start.features is not None
             if is_computing_features and not self._places.has(self._config.job):
-                self._end_run()  # the learner goes on computing features in the job's next turn
+                self._end_run()  # the learner goes on computing features in the next time slice
             # The job has lost its place during the run: save, and end the learner. A finished run
             # keeps its status, and is not loaded again.
             if self.current is not None and not self._places.has(self._config.job):
@@ -362,7 +351,7 @@ class Supervisor:
         return Status(State.FAILED, reason, reason_code)
 
     async def _next_job(self, learners: LearnerKeeper) -> PostedJob:
-        """Wait for a job that may run here, and for its turn."""
+        """Wait for a job that may run here, and for its place."""
         places = self._places
         job_id = self._config.job
         while True:
@@ -389,7 +378,7 @@ class Supervisor:
                 await self._local.news()
 
     def may_run(self) -> bool:
-        """Whether the current job may run here, once it has its base and its turn."""
+        """Whether the current job may run here, once it has its base and its place."""
         return self._obstacle(self._board.posted) is None
 
     def why_not_run(self) -> str:

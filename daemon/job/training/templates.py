@@ -1,24 +1,21 @@
-"""Keeps a job as its owner wrote it (the *template*), separately from the values that a training
-script has filled in.
+"""Keeps a script's template separately from the values that the script has filled in.
 
-A *script* is a user's own training program. When it starts a *run* (one training), it fills in
-settings that the job's file *left open*, above all the run's *length*: its rounds and steps. These
-values are the script's *plan*. The result is submitted to the network as a new *version* of the
-job, the *posted* job. The next run must start from the template again, and not from the last plan.
+When a script starts a run, it fits the template. The values that it fills in are its *fit*, and the
+result is posted as a new version. The next run must start from the template again, and not from the
+last fit.
 
-The member that submits the job stores its template. Every other member derives a template from the
-posted job, and from the leader's signed notice about what was left open
-(`daemon.job.training.defaults`). So a member that takes over also plans each run anew.
+The leader stores its template. Every other member derives a template from the posted job, and from
+the leader's notice about what the file left open (`defaults.Choice`). So a member that takes over
+also fits each run anew.
 
-A job from a file lists which settings the file has: those of the length in `length_keys`, and those
-of [algorithm] in `algorithm_keys`. Both are None in a posted job and in its copies. The notice is a
-`Choice`: its `keys` are the open settings of [algorithm], and its `length` is the written length.
+A job from a file lists which settings the file has: those of the run length in `length_keys`, and
+those of [algorithm] in `algorithm_keys`. Both are None in a posted job and in its copies.
 
 Rules kept here:
 - only a job from an owner's file or table becomes the template. A copy of the posted job, as from a
   script or from `job.repeat`, changes only the template's sites and its `training.min_peers`;
-- a changed file that goes on with the same training keeps the last plan, until a script plans anew;
-- a script's plan changes a version only until that version has trained a round;
+- a changed file that goes on with the same training keeps the last fit, until a script fits anew;
+- a script's fit changes a version only until that version has trained a round;
 - earlier releases did not say whether the owner or a script set the length. The length then counts
   as the owner's, unless it is the default, or the audit log shows that it replaced the default
   before any round was trained.
@@ -51,7 +48,7 @@ from learner.job.plans import leaves_graph
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Experiment, Job
 
-# The keys in the daemon's database. Release 0.5.0 used the second key; its template has all
+# The keys in the store. Release 0.5.0 used the second key; its template has all
 # settings of the length, even those that the owner did not write.
 TEMPLATE_KEY = "script job as written"
 OLD_TEMPLATE_KEY = "script template"
@@ -67,11 +64,11 @@ class Templates:
         self._board = board
         self._defaults = defaults
         self._experiments = experiments
-        # A run of an earlier release whose rounds a script has planned, or ''.
+        # A run of an earlier release whose rounds a script has fitted, or ''.
         self._fitted_run = ""
 
     async def restore(self, peer_dir: Path) -> None:
-        """Find out whether a script has planned the rounds of a job of an earlier release."""
+        """Find out whether a script has fitted the rounds of a job of an earlier release."""
         posted = self._board.posted
         if posted is None or not posted.job.trains_script or not self.is_assumed():
             return
@@ -135,7 +132,7 @@ class Templates:
         return as_written(replace(job, experiment=Experiment()), written_length(job))
 
     def with_last_fit(self, job: Job) -> Job:
-        """Return an owner's `job` with the current run's plan filled in, if the job continues that
+        """Return an owner's `job` with the current run's fit filled in, if the job continues that
         run.
 
         Otherwise the other peers would train on to the default length, or begin at round 0.
@@ -152,7 +149,7 @@ class Templates:
 
     def _with_last_weighting(self, job: Job, posted: PostedJob) -> Job:
         """Return `job` with the current run's weighting of the peers, unless gossipd has chosen
-        that. A script for the Flower framework sets the weighting as a part of its plan.
+        that. A script for the Flower framework sets the weighting in its fit.
         """
         weighting = posted.job.algorithm.weighting
         choice = self._defaults.current() or Choice()
@@ -163,13 +160,13 @@ class Templates:
         return replace(job, algorithm=algorithm, algorithm_keys=keys)
 
     def is_late_fit(self, job: Job, runs: Sequence[SavedRun]) -> bool:
-        """Whether a script's `job` is only a new plan for a version that has already trained.
+        """Whether a script's `job` is only a new fit for a version that has already trained.
         `runs` are the saved runs, the newest first.
         """
         posted = self._board.posted
         if posted is None:
             return False
-        # The job is only a new plan if it differs in nothing but its length and algorithm.
+        # The job is only a new fit if it differs in nothing but its length and algorithm.
         with_posted_fit = replace(with_length_of(job, posted.job), algorithm=posted.job.algorithm)
         if with_posted_fit != posted.job:
             return False
@@ -196,7 +193,7 @@ class Templates:
 
     def correct(self, job: Job) -> None:
         """Replace a guessed template by `job`, the owner's file from which the current version was
-        made. The script's experiments (its series of runs) stay the same.
+        made. The script's experiments stay the same.
         """
         self._experiments.on_corrected(self.current(), job)
         self._store(job)
@@ -208,7 +205,7 @@ def template_of(posted: Job, choice: Choice) -> Job:
     """
     length = written_length(posted) if choice.length is None else choice.length
     job = as_written(replace(posted, experiment=Experiment()), length)
-    # An author with this release has withheld all with all only if its file names the graph.
+    # A leader with this release turns off mixing with all only if its file names the graph.
     could_mix_with_all = (
         choice.scales_steps and (choice.plans or posted.plan.auto) and leaves_graph(job)
     )
