@@ -1,8 +1,12 @@
-"""The runs of training scripts: which one a script gets, and for whose script a run waits.
+"""The runs of scripts: which one a script gets, for whose script it waits, and who trained it.
 
-An *experiment* is all runs that one command trains: they have one config, and each has a name.
-Each run is a version of the job, whose section [experiment] says which run it is. The *leader* is
-the peer that has submitted the current job. Its script submits each new run from the *template*,
-which is the job as the leader's owner wrote it (`daemon.job.training.templates`). The other peers'
-scripts follow.
+Start reading at `finding`. The leader's script submits each new run from the template
+(`daemon.job.training.templates`), and the other peers' scripts *follow*.
+
+- An experiment's *number* is that of the version that began it; 0 means no experiment. Each of its
+  runs has a name. The job's section [experiment] (`Experiment`) has the number, config and name.
+- A run has several versions if it was interrupted and submitted again. `posted.run` is the id of a
+  version, and `experiment.run` the name of a run.
+- A run's *outcome* (`daemon.job.state.run_table.Outcome`) says how it has ended at this peer.
+- *Scores* are the evaluation metrics of a run's final model.
 """

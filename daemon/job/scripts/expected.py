@@ -1,13 +1,8 @@
-"""Tells the other members that this peer will run a training script, so that a new run waits for
-it.
-
-A *script* is a user's own training program, and a *run* is one training by the scripts of all
-peers. An *experiment* is a series of runs with the same hyperparameters. This peer speaks through a
-*notice*, a signed message to all members.
+"""Tells the other members that this peer will run a script, so that a new run waits for it.
 
 A member is *expected* if its daemon starts the script itself (--train), if `gossipd run` has
-started it, or if it has trained the previous run. Each member announces this about itself, so all
-peers wait for the same members (`daemon.job.training.features.FirstRound`).
+started it, or if it has trained the previous run. Each member announces this about itself in a
+notice, so all peers wait for the same members (`daemon.job.training.features.FirstRound`).
 
 The notice also says how far the script is. From that, another peer's script can distinguish an
 experiment that is being trained from an interrupted experiment, which may be replaced in a moment.
@@ -24,7 +19,7 @@ from daemon.job.posting.notices import Notices
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.topics import SCRIPT, STARTING
 
-HAS_TRAINED_KEY = "trained last script run"  # the key in the daemon's database
+HAS_TRAINED_KEY = "trained last script run"  # the key in the store
 # The texts of the notice, beside STARTING.
 ATTACHED = "attached "  # followed by the id of the run to which the script was sent last
 EXPECTED = "expected"  # any other expected member
@@ -88,9 +83,7 @@ class ExpectedScript:
         return any(state.run == run and state.life is State.TRAINING for state in states)
 
     def is_starting_at_leader(self) -> bool:
-        """Whether the *leader* (the member that submitted the job) is another live member, and its
-        script is STARTING.
-        """
+        """Whether the leader is another live member, and its script is STARTING."""
         posted = self._board.posted
         leader = None if posted is None else posted.brief()["author"]
         if leader not in self._local.trainers.live_others():

@@ -1,15 +1,4 @@
-"""Remembers which submissions of the job belong to which experiment, so that a restarted script
-finds the runs that it has already done.
-
-Terms:
-- a *script* is a user's own training program, and its *config* is its hyperparameters;
-- an *experiment* is all *runs* (trainings) of a script with one config, such as the folds of a
-  cross-validation. It has a number (0 means no experiment), and each of its runs has a name;
-- each submission of the job is a *version*. A run has several versions if it was interrupted and
-  submitted again. Beware of two fields named `run`: `posted.run` is the id of a version, and
-  `experiment.run` is the name of a run;
-- a peer *leads* an experiment if it submits its runs. It makes them from the *template*: the job as
-  the user wrote it (`daemon.job.training.templates`).
+"""Remembers each experiment's versions, so that a restarted script finds the runs it has done.
 
 An experiment is recognized by its config, and by those settings of its template that affect the
 training.
@@ -29,7 +18,7 @@ from gossipd.script.runs.config_values import Config, are_equal
 from learner.job.settings import Experiment, Job
 from learner.schema import table_without
 
-EXPERIMENTS_KEY = "experiments"  # the key in the daemon's database
+EXPERIMENTS_KEY = "experiments"  # the key in the store
 
 
 class KnownExperiment(msgspec.Struct):

@@ -1,5 +1,6 @@
-"""Decides which run a training script gets when it asks its daemon. The script asks again until it
-may *attach*, which means connect to a run and train it. The table shows the answers:
+"""Decides which run a script gets when it asks its daemon.
+
+The script asks again until it may attach. The table shows the answers:
 
     the run that it asks for      at the leader               at another peer
     has ended here                gets its model              gets its model
@@ -10,20 +11,7 @@ A *plain* script has neither a config nor a name for its run. It attaches to the
 unless that is a run of an experiment, or the script was started with --fresh. That option asks to
 train again from new weights, although an equal run may exist.
 
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *run* is one training by the scripts;
-- the *leader* is the peer that submitted the current job, and whose script begins each new run.
-  While there is no job, it is the network's founder. The other peers *follow* it;
-- the *owner* is the person or organization that runs a peer;
-- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
-  folds of a cross-validation;
-- each submission of the job is a *version*. A run has several versions if it was interrupted and
-  submitted again. `posted` is the current version, and `posted.version` is its number (1, 2, ...).
-  Despite their names, `posted.run` and `Answer.version` both hold a version's id, such as '3-1f…';
-- an experiment's *number* is the number of the version that began it; 0 means no experiment. An
-  `Experiment` names one run, by that number, the config and the run's name;
-- the *template* is the job as the leader's owner wrote it.
+While there is no job, the founder counts as the leader.
 
 Rules kept here:
 - a script stays in the experiment of its first run. If the leader begins another experiment, the
@@ -120,7 +108,7 @@ class Answer:
     reason: str = ""  # why the script has to wait, or is refused
     # The number of the experiment; 0 for none.
     experiment: int = 0
-    version: str = ""  # the version to attach to; '' for whichever version is current
+    version: str = ""  # the id of the version to attach to; '' for whichever version is current
     is_finished: bool = False  # whether that version has ended here
     is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
     job: Job | None = None  # the job that the script is to submit
@@ -145,7 +133,7 @@ class RunFinder:
     ) -> None:
         """Four arguments are callbacks:
         - `template` returns the job from which the leader makes a run.
-        - `has_script` asks the training process whether a script is attached.
+        - `has_script` asks the learner whether a script is attached.
         - `is_stopped` returns whether this peer's owner has stopped training.
         - `why_interrupted` returns why the daemon has told a script of the current run to finish,
           or ''.

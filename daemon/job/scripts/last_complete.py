@@ -1,9 +1,6 @@
-"""Saves the last model that all participants of a run have trained, in case one of them stops
-early.
+"""Saves the last model that all owners of a run have trained, in case one of them stops early.
 
-A *run* is one training by users' own training programs (*scripts*). Its *owners* are the members
-that are expected to train it (`daemon.job.scripts.owners`). An owner that trains less than the
-fraction MIN_SHARE of the run's rounds counts as *missing* from the run.
+`daemon.job.scripts.owners` says who these are, and when one of them counts as missing.
 
 A model soon forgets the data of an owner that has stopped. So the saved model may be better than
 the final model. It is stored next to the checkpoints, in the format of `gossipctl model export`.

@@ -1,22 +1,7 @@
-"""Lets a peer download the final model of a run that has ended without it, and serves such models
-to other peers.
+"""Downloads the final model of a run that has ended without this peer, and serves such models.
 
 A script goes through the runs of its experiment in order. So a script that joins late, or comes
 back after a crash, asks for runs that the others have already finished.
-
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- an *experiment* is all runs of a script with the same hyperparameters (its *config*), such as the
-  folds of a cross-validation;
-- each submission of the job is a *version*, which trains one run;
-- the *leader* is the peer that submitted the current job, and whose script begins each new run;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- a *robust rule* is a way of averaging that limits the influence of Byzantine peers;
-- a *donor* is a neighbour that gives its model;
-- `local` is the state that the job's tasks share, and the `board` holds the current job (`posted`);
-- a run's *tally* counts what this peer has contributed to it. Its *outcome* records how it has
-  ended, with the hash of its final model;
-- an `Experiment` object names one run: it has the experiment's `number`, and the `run`'s name.
 
 Rules kept here:
 - only runs of the current experiment are given, to members that may get the current run's model;
@@ -122,7 +107,7 @@ class MissedRuns:
         return version, Blob(metadata.round, metadata.layout, 0, weights)
 
     def received(self, wanted: Experiment) -> str:
-        """Return the file name under which the training process finds a run's downloaded model; ''
+        """Return the file name under which the learner finds a run's downloaded model; ''
         if it has not been downloaded.
         """
         path = self._download_path(wanted)
@@ -162,7 +147,7 @@ class MissedRuns:
     async def _download_final(
         self, version: str, outcome: Outcome
     ) -> tuple[str, memoryview] | None:
-        """Ask the donors in turn, until one gives a model with the outcome's hash. Returns as
+        """Ask the donors in order, until one gives a model with the outcome's hash. Returns as
         `_download` does. Only a run of the current experiment can be fetched.
         """
         posted = self._board.posted

@@ -1,16 +1,8 @@
-"""Compares the optimizer settings of the peers' training scripts, and warns if they differ.
-Otherwise a run could silently train with different hyperparameters at different peers.
+"""Compares the optimizer settings of the peers' scripts, and warns if they differ.
 
-The job's author tells all members its script's settings, in a notice on the topic OPTIMIZER. Every
-other member compares its own settings with these, and announces only the settings that differ.
-
-Terms:
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *author* of a job is the member that submitted it;
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- the *owner* is the person or organization that runs a peer;
-- a *private* job uses differential privacy, and ε is its privacy budget.
+Otherwise a run could silently train with different hyperparameters at different peers. The leader
+tells all members its script's settings, in a notice on the topic OPTIMIZER. Every other member
+compares its own settings with these, and announces only the settings that differ.
 
 Rules kept here:
 - a member whose optimizer agrees sends nothing. In a private job, a member that differs sends the
@@ -98,7 +90,7 @@ class OptimizerCheck:
         return self._warning
 
     def _compare(self, own: Settings) -> str:
-        """Compare all members' settings with the author's, publish this peer's notice, and return
+        """Compare all members' settings with the leader's, publish this peer's notice, and return
         the warning, or ''. `own` has the settings of this peer's script.
         """
         me = self._local.overlay.my_id
@@ -108,10 +100,10 @@ class OptimizerCheck:
             for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
         }
         by_member[me] = own
-        # The author's settings; empty until its notice has arrived, so that nothing differs.
+        # The leader's settings; empty until its notice has arrived, so that nothing differs.
         reference = by_member.pop(author, {})
         differing = {peer: differences(settings, reference) for peer, settings in by_member.items()}
-        # The author publishes all its settings. Another member publishes only those that differ,
+        # The leader publishes all its settings. Another member publishes only those that differ,
         # and in a private job only their names.
         shared = own if me == author else differing[me]
         if self._is_private and me != author:
@@ -125,9 +117,9 @@ class OptimizerCheck:
         return in_words(differences_by_name, self._name_of(author), reference)
 
     def _author(self) -> str:
-        """Return the id of the job's author.
+        """Return the leader's id.
 
-        In a network without certificates, a job has no signer. The author is then found as the only
+        In a network without certificates, a job has no signer. The leader is then found as the only
         member that sends a notice on the topic DEFAULTS.
         """
         announcers = (notice.peer for notice in self._notices.of_all(DEFAULTS.name, self._run))

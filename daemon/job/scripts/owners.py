@@ -1,21 +1,8 @@
-"""Records in a run's stored `Outcome` who has trained the run, who was missing, and why. A *run* is
-one training by users' own training programs (*scripts*).
+"""Enters into a run's outcome who has trained the run, who was missing, and why.
 
-In this module, an owner is a member, and not a person. The *owners* of a run are the members that
-have trained it, the members whose scripts were expected (`expected`), and the owners of the
-previous run. A member stops being an owner when it is revoked or blocked, withdraws, or is dropped
-from the member table.
-
-Terms:
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *statement* is a member's signed report of how much it has trained in a run;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- an owner's *report* (`Rounds`) sums up its notices. `trained` counts the rounds in which it took
-  steps, and `alone` those of them in which no partner used its update. `alone` is None if unknown;
-- the topics: SCRIPT says that a member's script is expected, and REASON why a member does not
-  train. At its end, a member sends UNMIXED (the rounds in which no partner used its update), SCORES
-  (its evaluation) and STEPS_SHARE (the fraction of its time in training steps).
+The *owners of a run* are given by their members: those that have trained it, those whose scripts
+were expected (`expected`), and the owners of the previous run. A member stops being one when it is
+revoked or blocked, withdraws, or is dropped from the member table.
 
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
@@ -142,7 +129,7 @@ class RunOwners:
         return self._owners() <= training
 
     def _note_partners(self, result: RoundResult, neighbours: Collection[str]) -> None:
-        """Where partners take turns, or exchange in the background, one round's messages say little
+        """Where partners alternate, or exchange in the background, one round's messages say little
         about a split. So these neighbours count in every round."""
         mixed = [*(result.weights or ()), *result.slow_peers]
         partners = mixed if has_steady_partners(self._job) else neighbours

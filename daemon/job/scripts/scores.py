@@ -1,17 +1,4 @@
-"""Sends all members this peer's *scores* (evaluation metrics) for the final model of each run, if
-this peer's owner has chosen to show them.
-
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- the *owner* is the person or organization that runs a peer;
-- *held-out* records are used for evaluation, and not for training;
-- a *private* job uses differential privacy, and ε is its privacy budget;
-- the *store* is the daemon's database on disk;
-- a *group* is all records of one person;
-- an `Outcome` says how a run has ended at this peer. Its `last` is the final model's evaluation.
-  Its `counts` are the number of held-out groups, followed by the number in each class. Its
-  `shared_sha256` is the hash of the final model's exchanged values, or '' without a final model.
+"""Sends all members this peer's scores for each run, if its owner has chosen to show them.
 
 Rules kept here:
 - a private job shows nothing. No job shows a score that was computed from too few records
@@ -36,7 +23,7 @@ from gossipd.tasks.withholding import SETTING, why_withheld
 from learner.job.settings import Job
 
 # The store's key for the scores shown so far, as pairs of a run's name and its number of held-out
-# groups.
+# groups of records.
 SHOWN_BEFORE = "scores shown before"
 # The maximum number of these pairs. Overflow rule: the oldest pair is forgotten.
 MAX_REMEMBERED = 200

@@ -1,16 +1,7 @@
-"""Builds the sentences that a waiting training script prints: for whom it waits, why, and which
-command would help.
+"""Words what a waiting script prints: for whom it waits, why, and which command would help.
 
-A *script* is a user's own training program, and a *run* is one training by the scripts of all
-peers. The *leader* is the member that submitted the job; its script begins each run. The *owner* is
-the person who runs a peer. The *learner* is the daemon's process that serves a script.
-
-A member that does not train sends a short *reason code* to all others, in a signed *notice*.
-`learner.job.reasons` has a fixed text for each code.
-
-`local` is the state that the job's tasks share. The `board` holds the current job (`posted`), and
-the owner's *withdrawal*: the decision not to take part. A *deputy* is a member with a copy of the
-founder's key.
+A member that does not train sends all others a short reason code, for which `learner.job.reasons`
+has a fixed text.
 """
 
 from __future__ import annotations
