@@ -1,18 +1,10 @@
-"""Downloads one *base* (a job's pretrained model) to this peer, before training starts. This module
-decides which source to try next, and tracks the download's progress. `job_base` calls it.
+"""Downloads one base: decides which source to try next, and tracks the progress.
 
 Theory of operation. An attempt first looks on this machine: in the peer's own directory of bases,
 the owner's folders and Hugging Face's cache. Then it asks the neighbours. The Hugging Face Hub
 comes last, after the neighbours have given nothing for NEIGHBOURS_S, because a lost link or a
-neighbour that still fetches the base itself is usually back by then. A *gated* base needs each
-user's own permission from the Hub, so no neighbour is asked or waited for.
-
-The *owner* is the person or organization that runs a peer. `page=` gives a message's wording for
-the peer's web page, in place of that for the terminal.
-
-A base is *whole* when all of its files are here. `local` is the state of the job that makes the
-attempt; it knows the neighbours and their names. The module `storage` manages the bases' folders,
-and raises BaseError if a base is missing or does not match its hashes.
+neighbour that still fetches the base itself is usually back by then. For a gated base, no
+neighbour is asked or waited for.
 """
 
 from __future__ import annotations
@@ -172,7 +164,7 @@ class Arrival:
             return True
         # The neighbours have not completed the base. Wait for them until NEIGHBOURS_S after their
         # last offer. The answer COMING (the neighbour is still fetching the base) is an offer too.
-        # The peer that has submitted the job does not wait.
+        # The leader does not wait.
         self.source = ""
         self.received = neighbours.received
         self._progress_samples.clear()

@@ -1,8 +1,6 @@
-"""Manages the directory in which a peer stores *bases*: the pretrained models that its jobs build
-on.
+"""The directory in which a peer stores the bases of all its jobs.
 
-All jobs of the peer share this directory. Each base has a folder that is named by the base's
-digest. A base that no job uses any more is deleted. An `Arrival` tracks the download of one base.
+Each base has a folder that is named by its digest. A base that no job uses any more is deleted.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ class BaseDirectory:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # Lets the neighbours that download a base from this peer take turns.
+        # Serves the neighbours that download a base from this peer one after the other.
         self.piece_queue = PieceQueue()
         self._arrivals: dict[str, Arrival] = {}
         # The digests of the bases that a job has used since the daemon started.

@@ -1,11 +1,9 @@
-"""Downloads a *base* (a job's pretrained model) from the Hugging Face Hub.
+"""Downloads a base from the Hugging Face Hub.
 
 The download runs in a child process, so that the daemon does not import the Hub's client library.
 The client's cache is placed next to the peer's other bases, for three reasons: a daemon that runs
 as a system service may write there, the cache's growth shows the progress, and no second copy stays
 behind.
-
-The job *pins* its base: it lists the size and the SHA-256 of each file.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ POLL_S = 1.0
 # Give up after this time without growth. It is long, because the client writes in bursts of up to
 # 64 MB.
 STALLED_S = 120.0
-# The download is stopped when it exceeds the pinned size by this much. The job's author chooses the
+# The download is stopped when it exceeds the pinned size by this much. The leader chooses the
 # model's name, so the real model may be larger than the job says.
 SLACK_BYTES = 1 << 20
 

@@ -1,21 +1,7 @@
-"""Fetches a job's base (its pretrained model) before the learner starts, and serves it to
-neighbours. The job *pins* the base: it lists the SHA-256 of each file. A *gated* base needs each
-owner's own permission from the Hugging Face Hub.
-
-Terms:
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- the *owner* is the person or organization that runs a peer;
-- the *board* (`JobBoard`) holds the network's current job, as `posted`;
-- an *arrival* (`Arrival`) is the download of one base. It is *whole* when all files are here;
-- the *directory* (`BaseDirectory`) has the stored bases and the arrivals of all jobs of this peer;
-- a *piece* is the part of a file that a neighbour fetches with one request (a `Want`);
-- `local` is the state that the job's tasks share. `local.news()` waits until that state changes,
-  and `local.touch()` wakes the tasks that wait.
+"""Fetches a job's base before the learner starts, and serves it to neighbours.
 
 Rules kept here:
 - nothing is fetched or given for a job that waits for approval or is refused;
-- a peer that has submitted the job gets the base even if it does not train, because it may be the
-  other peers' only source;
 - only members that take part in the job get its base;
 - a gated base is given to no peer, not even for another job that does not mark it as gated.
 """
@@ -122,8 +108,8 @@ class JobBase:
             """Return the download that should run now, or None if no download is needed."""
             if self.base is None or (self.arrival is not None and self.arrival.is_whole):
                 return None
-            # The peer that has submitted the job gets the base even if it does not train, because
-            # it may be the only source for the others.
+            # The leader gets the base even if it does not train, because it may be the only source
+            # for the others.
             is_needed = may_run() or (self.is_own and self._is_accepted)
             return self._directory.arrival(self.base) if is_needed else None
 

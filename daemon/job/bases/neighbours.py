@@ -1,7 +1,4 @@
-"""Downloads a base (a job's pretrained model) from the neighbours, file by file and piece by piece.
-`arrival` calls it when this machine has no copy.
-
-A job *pins* its base: it lists the size and the SHA-256 of each file.
+"""Downloads a base from the neighbours, file by file and piece by piece.
 
 Rules kept here:
 - one neighbour is asked as long as it gives pieces in good time, so that a wrong file has only one

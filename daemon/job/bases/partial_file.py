@@ -1,5 +1,4 @@
-"""Stores one file of a base (a pretrained model) during its download. If the file's hash is wrong
-at the end, this module finds the neighbour that sent the wrong bytes.
+"""Stores one file of a base during its download, and finds out who has sent wrong bytes.
 
 Theory of operation. The job lists only the hash of each whole file, so wrong bytes are noticed only
 when a file is complete. If one neighbour has sent the whole file, that neighbour is the cause.

@@ -1,9 +1,7 @@
-"""Transfers the files of a base (a pretrained model) between two neighbours, in pieces. `Asker`
-requests a piece, and `read_piece` answers the request.
+"""Transfers the files of a base between two neighbours, in pieces.
 
-A piece travels like any other large payload (a `Blob`) over the link to a neighbour. So it has the
-link's encryption, relays and bandwidth limits. The request for a piece is a `Want` with these
-fields:
+A piece travels like any other blob over the link to a neighbour. So it has the link's encryption,
+relays and bandwidth limits. The request for a piece is a `Want` with these fields:
 - `scope`: the file's SHA-256;
 - `stream`: the text "base LENGTH", with the piece's length in bytes;
 - `version`: the piece's offset in the file.
@@ -12,8 +10,8 @@ Rules kept here:
 - a piece takes about PIECE_S on its connection and has at most MAX_BYTES. So memory does not grow
   with the base, an interruption loses little, and a model that training sends over the same link is
   not delayed for long;
-- while this peer trains, the neighbours that fetch a base take turns. Together they then use as
-  much of the connection as one neighbour that trains with this peer.
+- while this peer trains, the neighbours that fetch a base are served one after the other. Together
+  they then use as much of the connection as one neighbour that trains with this peer.
 """
 
 from __future__ import annotations
@@ -121,14 +119,14 @@ class PieceQueue:
 
     def __init__(self) -> None:
         self._queue = trio.StrictFIFOLock()
-        # The current turn: whose it is, when it ends at the latest, and the event that ends it.
+        # The neighbour that is being served, until when at the latest, and the event that ends it.
         self._peer = ""
         self._until = float("-inf")
         self._done = trio.Event()
 
     async def wait(self, peer: str) -> None:
-        """Wait for a neighbour's turn. A new request also shows that this neighbour's last piece
-        has arrived, which ends its previous turn.
+        """Wait until a neighbour may get its piece. A new request also shows that this neighbour's
+        last piece has arrived, so that the next in the queue can be served.
         """
         if peer == self._peer:
             self._done.set()
