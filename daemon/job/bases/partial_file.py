@@ -92,17 +92,17 @@ class PartialFile:
             doubted = self._doubted
             self._doubted = []
             wrong = {
-                part.sender for part in doubted if self._hash(part.begin, part.end) != part.sha256
+                sent.sender for sent in doubted if self._hash(sent.begin, sent.end) != sent.sha256
             }
             return Checked(True, frozenset(wrong))
-        senders = frozenset(part.sender for part in self._ranges)
+        senders = frozenset(sent.sender for sent in self._ranges)
         if len(senders) <= 1:
             self._empty()
             return Checked(False, wrong=senders - {EARLIER})
         # Any of the senders may be the cause, so keep the hashes of their ranges for later.
-        ranges_with_sender = [part for part in self._ranges if part.sender != EARLIER]
+        ranges_with_sender = [sent for sent in self._ranges if sent.sender != EARLIER]
         self._doubted += [
-            replace(part, sha256=self._hash(part.begin, part.end)) for part in ranges_with_sender
+            replace(sent, sha256=self._hash(sent.begin, sent.end)) for sent in ranges_with_sender
         ]
         del self._doubted[:-MAX_DOUBTED]
         self._empty()

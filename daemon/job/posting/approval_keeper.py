@@ -31,7 +31,7 @@ from collections.abc import Collection
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.consent import smallest_group
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
+from daemon.job.state.approved_members import APPROVED, able_to_sum, approval_entry, last_sum_entry
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback
 from learner.job.secure_sums import MIN_MEMBERS, check_members, for_members
@@ -160,20 +160,19 @@ class ApprovalKeeper:
         if not posted.job.privacy.secure_aggregation:
             return {}
         # A peer whose updates repeat is bound to the group `approvals.summed`. Bind it to the newly
-        # approved members instead: `group_of` builds the store entry that overwrites `summed`. An
-        # empty group leaves the peer unbound.
+        # approved members instead. An empty group leaves the peer unbound.
         bound_group = frozenset[str]()
         if members is not None and self._local.approvals.summed:
             bound_group = frozenset({*members, self._local.overlay.my_id})
         bound_group -= self._ineligible(posted.job, bound_group)
-        return self._member_entries(posted, members) | group_of(bound_group)
+        return self._member_entries(posted, members) | last_sum_entry(bound_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """Return store entries that approve `members` and this peer; None leaves the approval
         open."""
         approved = None if members is None else {*members, self._local.overlay.my_id}
-        for_run = record_of(posted.run, approved, APPROVED)
-        return for_run | record_of(LAST_APPROVAL, approved, APPROVED)
+        for_run = approval_entry(posted.run, approved, APPROVED)
+        return for_run | approval_entry(LAST_APPROVAL, approved, APPROVED)
 
     # Keeping the current approval up to date.
 
@@ -201,7 +200,7 @@ class ApprovalKeeper:
         # Store an inherited approval under this run's name, so that it survives a restart.
         if inherited is not None and approvals.stored(posted.run) is None:
             members, origin = inherited  # `origin` says whether the owner was asked
-            self._local.remember(record_of(posted.run, members, origin))
+            self._local.remember(approval_entry(posted.run, members, origin))
         self._update_approval(posted)
 
     async def keep(self) -> None:
@@ -249,7 +248,7 @@ class ApprovalKeeper:
         last_group = frozenset(current_id_of(peer) or peer for peer in approvals.summed)
         if last_group != approvals.summed:
             approvals.summed = last_group
-            local.remember(group_of(last_group))
+            local.remember(last_sum_entry(last_group))
 
         if approvals.named is None:  # the approval is open
             approvals.aside = self._outside_study(posted.job, local.able_to_sum())
@@ -259,7 +258,7 @@ class ApprovalKeeper:
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         aside = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored
-            local.remember(record_of(posted.run, approved, approvals.origin))
+            local.remember(approval_entry(posted.run, approved, approvals.origin))
         if approved != approvals.named or aside != approvals.aside:
             approvals.named = approved
             approvals.aside = aside

@@ -49,7 +49,7 @@ from overlay.membership.signatures import Signer
 
 FORMAT = 1
 SEAL = "gossipd.seal"
-RECORD = "gossipd.record"
+PROVENANCE = "gossipd.record"
 METADATA = "__metadata__"
 EXPORT = "export"  # the purpose that the seal's signature names
 # The seal has a fixed position in the file, right after these bytes of the header.
@@ -124,7 +124,7 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
     ):
         shutil.copymode(path, temporary_path)
         header = _header(source)
-        new_keys = {SEAL: "0" * SEAL_BYTES, RECORD: msgspec.json.encode(enclosed).decode()}
+        new_keys = {SEAL: "0" * SEAL_BYTES, PROVENANCE: msgspec.json.encode(enclosed).decode()}
         # The new keys are unpacked twice: first so that the seal is the first key, and last so that
         # they replace the values of an earlier export.
         metadata = {**new_keys, **header.pop(METADATA, {}), **new_keys}
@@ -159,7 +159,7 @@ def verify(path: Path) -> Verified:
             # exporter.
             file.seek(0)
             header = _header(file)
-            text = header.pop(METADATA)[RECORD]
+            text = header.pop(METADATA)[PROVENANCE]
             if json.loads(text)["format"] != FORMAT:
                 raise NotVerified(
                     "its provenance is of a later version of gossipd; upgrade this one"

@@ -163,8 +163,8 @@ class RunFinder:
         posted = self._board.posted
         if posted is None:
             return is_founder
-        is_author = posted.brief()["author"] == self._local.overlay.my_id
-        return is_author or posted.run == self._board.own_run
+        is_leader = posted.brief()["author"] == self._local.overlay.my_id
+        return is_leader or posted.run == self._board.own_run
 
     def why_no_experiments(self) -> str:
         """Say why the job cannot have experiments; '' if it can."""

@@ -10,7 +10,7 @@ Rules kept here:
   of the round before would need a copy in every round;
 - a script that crashes again and again is back for a moment each time. So an owner has *returned*
   only when all owners have trained together for as many rounds as an owner may be absent
-  (`owners.MIN_SHARE`);
+  (`owners.MIN_FRACTION`);
 - a model from before an owner's first round lacks that owner, and is deleted;
 - the file is deleted at the end if no owner was missing, or if all have returned.
 """
@@ -23,7 +23,7 @@ from collections.abc import Set
 from pathlib import Path
 
 from daemon.job.processes.learner_process import Learner, LearnerFailed
-from daemon.job.scripts.owners import MIN_SHARE
+from daemon.job.scripts.owners import MIN_FRACTION
 from daemon.job.state.local_peer import LocalPeer
 from gossipd.system import files
 from learner.job.settings import Job
@@ -49,7 +49,7 @@ class LastComplete:
         self._run = folder.name
         self._path = folder / FILE
         # Whether all owners train, either from the beginning or after a return.
-        self._is_group_complete = False
+        self._has_all_owners = False
         self._have_trained = set(have_trained)
         # The last round in which an owner was absent after all had trained; None if there is none.
         self._last_absence: int | None = None
@@ -63,19 +63,19 @@ class LastComplete:
             self._last_absence = None
         self._have_trained |= training
         if are_all_training:
-            return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_SHARE) * rounds)
-            self._is_group_complete = (
+            return_rounds = max(MIN_RETURN_ROUNDS, (1 - MIN_FRACTION) * rounds)
+            self._has_all_owners = (
                 self._last_absence is None or number > self._last_absence + return_rounds
             )
             return
         # A new owner that is only expected so far has not stopped.
-        has_just_stopped = self._is_group_complete and training != self._have_trained
-        self._is_group_complete = False
+        has_just_stopped = self._has_all_owners and training != self._have_trained
+        self._has_all_owners = False
         # An absence before all owners have first trained together is a late start, and no stop.
         if has_just_stopped or self._last_absence is not None:
             self._last_absence = number
         # An owner that stops later than this does not count as missing, so no model is needed.
-        if has_just_stopped and number <= MIN_SHARE * rounds:
+        if has_just_stopped and number <= MIN_FRACTION * rounds:
             await self._save()
 
     async def _save(self) -> None:
@@ -96,7 +96,7 @@ class LastComplete:
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:
             return
-        if self._is_group_complete or outcome.is_complete:
+        if self._has_all_owners or outcome.is_complete:
             self._delete()
         with contextlib.suppress(OSError, ValueError, KeyError):  # no such model was saved
             number = json.loads(read_metadata(self._path)[EXPORTED])["round"]

@@ -94,19 +94,19 @@ class OptimizerCheck:
         the warning, or ''. `own` has the settings of this peer's script.
         """
         me = self._local.overlay.my_id
-        author = self._author()
+        leader = self._leader()
         by_member = {
             peer: comparable(settings)
             for peer, settings in self._notices.read(OPTIMIZER, self._run).items()
         }
         by_member[me] = own
         # The leader's settings; empty until its notice has arrived, so that nothing differs.
-        reference = by_member.pop(author, {})
+        reference = by_member.pop(leader, {})
         differing = {peer: differences(settings, reference) for peer, settings in by_member.items()}
         # The leader publishes all its settings. Another member publishes only those that differ,
         # and in a private job only their names.
-        shared = own if me == author else differing[me]
-        if self._is_private and me != author:
+        shared = own if me == leader else differing[me]
+        if self._is_private and me != leader:
             shared = dict.fromkeys(shared, WITHHELD)
         self._notices.publish(OPTIMIZER, dict(shared) or None, run=self._run, at_once=True)
         differences_by_name = {
@@ -114,9 +114,9 @@ class OptimizerCheck:
         }
         if not differences_by_name:
             return ""
-        return in_words(differences_by_name, self._name_of(author), reference)
+        return in_words(differences_by_name, self._name_of(leader), reference)
 
-    def _author(self) -> str:
+    def _leader(self) -> str:
         """Return the leader's id.
 
         In a network without certificates, a job has no signer. The leader is then found as the only
@@ -148,17 +148,17 @@ def differences(settings: Settings, reference: Settings) -> Settings:
     return {name: value for name, value in settings.items() if reference.get(name, value) != value}
 
 
-def in_words(differing: Mapping[str, Settings], author: str, reference: Settings) -> str:
-    """Say which members, by name, have other settings than the job's `author`."""
+def in_words(differing: Mapping[str, Settings], leader: str, reference: Settings) -> str:
+    """Say which members, by name, have other settings than the job's `leader`."""
     members = sorted(differing)
     clauses = [f"{member} has {_listed(differing[member])}" for member in members[:MAX_NAMED]]
     if len(members) > MAX_NAMED:
         clauses.append(f"{len(members) - MAX_NAMED} more differ too")
     names = {name for member in members[:MAX_NAMED] for name in differing[member]}
-    author_settings = {name: value for name, value in reference.items() if name in names}
+    leader_settings = {name: value for name, value in reference.items() if name in names}
     return (
-        f"the owners' optimizers differ: {'; '.join(clauses)}, but {author} has"
-        f" {_listed(author_settings)}. {REMEDY}"
+        f"the owners' optimizers differ: {'; '.join(clauses)}, but {leader} has"
+        f" {_listed(leader_settings)}. {REMEDY}"
     )
 
 

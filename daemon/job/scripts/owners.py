@@ -5,7 +5,7 @@ were expected (`expected`), and the owners of the previous run. A member stops b
 revoked or blocked, withdraws, or is dropped from the member table.
 
 Rules kept here:
-- an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
+- an owner is *missing* if it took part in less than MIN_FRACTION of the rounds that any owner has
   trained. So a single lost exchange of models does not mark a run as incomplete;
 - rounds in which its group was split off from the others do not count (`mixed_rounds`);
 - an owner that has ended says in how many rounds its update was used. That number is used if every
@@ -51,7 +51,7 @@ from overlay.wire.entries import State as MemberState
 
 # A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
 # points.
-MIN_SHARE = 0.9
+MIN_FRACTION = 0.9
 MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are entered first
 # A guess at how much later than this peer the others have evaluated their final models.
 LAST_NOTICES_S = 5.0
@@ -270,9 +270,9 @@ class RunOwners:
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
         self._count_and_mark_missing(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
-        shares = self._notices.read(STEPS_SHARE, self._run)
+        steps_fractions = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
-            owner.steps_share = shares.get(owner.peer) or owner.steps_share
+            owner.steps_share = steps_fractions.get(owner.peer) or owner.steps_share
             # Enter a score only if it was measured on the same final model as this peer's.
             shown = scores.get(owner.peer)
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
@@ -305,7 +305,7 @@ class RunOwners:
             *(report.trained for report in reports.values()),
         ]
         most_rounds = min(last_round, max(known_rounds))
-        needed_rounds = MIN_SHARE * most_rounds
+        needed_rounds = MIN_FRACTION * most_rounds
         # If others have gone on together, this peer's rounds alone count as little as at theirs.
         others = [owner for owner in present if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:

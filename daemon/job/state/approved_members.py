@@ -121,7 +121,7 @@ class MemberApprovals:
         before an update is masked, and check the group against the result. Raises StoreFailed."""
         if self.named is None:
             members = self._present()
-            self._store.put(record_of(self._run, members, UNASKED))
+            self._store.put(approval_entry(self._run, members, UNASKED))
             self.named = members
         return self.current
 
@@ -130,7 +130,7 @@ class MemberApprovals:
         StoreFailed.
         """
         if (members := frozenset(group)) != self.summed:
-            self._store.put(group_of(members))
+            self._store.put(last_sum_entry(members))
             self.summed = members
 
 
@@ -143,12 +143,12 @@ def able_to_sum(group: Group) -> frozenset[str]:
     return frozenset({entry.peer_id for entry in group.members.live() if entry.learner} - older)
 
 
-def group_of(members: Iterable[str]) -> dict[str, str]:
+def last_sum_entry(members: Iterable[str]) -> dict[str, str]:
     """Return the store's entry for `MemberApprovals.summed`."""
     return {SUMMED: " ".join(sorted(members))}
 
 
-def record_of(run: str, members: Iterable[str] | None, origin: str) -> dict[str, str]:
+def approval_entry(run: str, members: Iterable[str] | None, origin: str) -> dict[str, str]:
     """Return the store's entry for a run's approval; `members` is None for an open one."""
     text = "" if members is None else json.dumps({"members": sorted(members), "origin": origin})
     return {_key(run): text}

@@ -21,9 +21,9 @@ from daemon.job.state.round_result import RoundResult
 # The store's key for the last runs that this peer has trained with others.
 TOGETHER = "together"
 # A group is small if the other group is SIZE_FACTOR times as large. A group is far ahead if its
-# lead is more than the fraction FAR_SHARE of the job's rounds.
+# lead is more than FAR_FRACTION of the job's rounds.
 SIZE_FACTOR = 1.3
-FAR_SHARE = 0.05
+FAR_FRACTION = 0.05
 # On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
 MAX_NEAR_ROUNDS = 4
 # The size of a group is a moving average over about MEAN_S, or over several rounds if rounds are
@@ -44,7 +44,7 @@ def leads(
         return False
     if not size:  # protocol version 12 does not report it
         return ahead > 0
-    is_far = abs(ahead) > max(FAR_SHARE * rounds, MAX_NEAR_ROUNDS)
+    is_far = abs(ahead) > max(FAR_FRACTION * rounds, MAX_NEAR_ROUNDS)
     if ahead > 0:
         return not (is_far and my_size >= SIZE_FACTOR * size)
     return is_far and size >= SIZE_FACTOR * my_size

@@ -74,9 +74,9 @@ def has_own_metrics(note: Note, me: str) -> bool:
     return isinstance(note, (Shared, MergeStep))
 
 
-def revealed_by(note: Note, me: str, *, is_author: bool) -> str | None:
+def revealed_by(note: Note, me: str, *, is_leader: bool) -> str | None:
     """Return the word under which the log of what was sent lists a note; None if the note reveals
-    nothing about the model or the data. `is_author`: this peer has submitted the job."""
+    nothing about the model or the data."""
     match note:
         case Shared():
             return "metrics"
@@ -86,7 +86,7 @@ def revealed_by(note: Note, me: str, *, is_author: bool) -> str | None:
         case Notice() if has_own_metrics(note, me):
             return note.topic
         # A job's description of the columns may contain statistics of this peer's data.
-        case JobOffer() if is_author:
+        case JobOffer() if is_leader:
             return "job"
         case _:
             return None

@@ -160,8 +160,8 @@ class Sites:
         self._names = Counter(entry.name for entry in table.live())
         # Take the sites from the members' certificates, and keep the remembered site of each other
         # member, such as one that the table has forgotten.
-        records = (row.entry for row in table.members())
-        certified = {entry.peer_id: site for entry in records if (site := site_of(entry.chain))}
+        entries = (row.entry for row in table.members())
+        certified = {entry.peer_id: site for entry in entries if (site := site_of(entry.chain))}
         remembered = {
             peer: site for peer, site in self._site_by_member.items() if peer not in certified
         }

@@ -5,9 +5,9 @@ transfers, and this peer's other work, such as averaging and evaluating.
 
 Rules kept here:
 - if training steps go on while a transfer is awaited, that time counts as steps, not as waiting;
-- a bottleneck is reported only if steps take less than the fraction LOW_SHARE of the time, and if
-  the time outside of steps (the *lost* time) is long enough to matter. A small model on one machine
-  spends most of each round outside of steps, but its rounds take only milliseconds;
+- a bottleneck is reported only if steps take less than LOW_FRACTION of the time, and if the time
+  outside of steps (the *lost* time) is long enough to matter. A small model on one machine spends
+  most of each round outside of steps, but its rounds take only milliseconds;
 - while the run goes on, fewer than MIN_SLOW slow exchanges in a row are not reported, because a
   plan needs a few rounds to adapt.
 """
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from daemon.job.state.round_result import RoundResult
 from gossipd.api.metrics import ExchangePlan
 
-LOW_SHARE = 0.5
+LOW_FRACTION = 0.5
 # A bottleneck is reported only if at least this much time is lost: in the whole run, and in each
 # exchange. Both are guesses.
 MIN_LOST_S = 10.0
@@ -84,7 +84,7 @@ class Times:
     @property
     def limit(self) -> Limit | None:
         """What limits these rounds; None if steps take enough of their time."""
-        is_low = self.steps_s < LOW_SHARE * self.total_s
+        is_low = self.steps_s < LOW_FRACTION * self.total_s
         if not is_low or self.lost_s < MIN_LOST_EACH_S * self.exchanges:
             return None
         parts_s = {

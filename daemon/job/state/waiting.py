@@ -32,11 +32,11 @@ MIN_RATE = 12_500
 # afterwards.
 JUDGED_AFTER_S = 20.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
-# MIN_PATIENCE_S. A member that may return is awaited for the fraction RUN_SHARE of the rounds so
-# far, if that is longer.
+# MIN_PATIENCE_S. A member that may return is awaited for RUN_FRACTION of the rounds so far, if that
+# is longer.
 PATIENCE_ROUNDS = 10
 MIN_PATIENCE_S = 60.0
-RUN_SHARE = 0.1
+RUN_FRACTION = 0.1
 # A transfer has stalled after STALL_S without data, but not before STALL_GAPS times its longest
 # gap: if several transfers share a slow connection, data arrives rarely. FIRST_GAP_S is assumed
 # until the first data arrive.
@@ -155,5 +155,5 @@ def end_patience_s(job: Job, progress: Progress) -> float:
 
     The job's setting `training.stall_s` decides, unless it is 0.
     """
-    rounds = max(PATIENCE_ROUNDS, RUN_SHARE * progress.position.round)
+    rounds = max(PATIENCE_ROUNDS, RUN_FRACTION * progress.position.round)
     return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)

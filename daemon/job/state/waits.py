@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from statistics import median_low
 
 KEPT_ROUNDS = 20
-# Other peers count as slower if this peer has waited for their training for more than LARGE_SHARE
-# of a round, in at least the fraction USUAL of the last JUDGED_ROUNDS rounds. A single long wait is
-# a stall, not slowness. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very short rounds.
-LARGE_SHARE = 1 / 3
+# Other peers count as slower if this peer has waited for their training for more than
+# LARGE_FRACTION of a round, in at least the fraction USUAL of the last JUDGED_ROUNDS rounds. A
+# single long wait is a stall, not slowness. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very
+# short rounds.
+LARGE_FRACTION = 1 / 3
 USUAL = 0.75
 JUDGED_ROUNDS = 8
 MIN_ROUNDS = 3
@@ -74,10 +75,10 @@ class Waits:
         - `is_whole`: true if no partner was missing.
         - `overlap_s`: the part of the wait in which this peer took training steps; it is not lost.
         """
-        lost_share = 1 - overlap_s / wait_s if wait_s else 1.0
-        by_peer = {peer: lost_share * seconds for peer, seconds in self._by_peer.items()}
+        lost_fraction = 1 - overlap_s / wait_s if wait_s else 1.0
+        by_peer = {peer: lost_fraction * seconds for peer, seconds in self._by_peer.items()}
         if round_s > 0:
-            self._rounds.append(_Round(round_s, lost_share * wait_s, by_peer, is_whole))
+            self._rounds.append(_Round(round_s, lost_fraction * wait_s, by_peer, is_whole))
         return sum(by_peer.values())
 
     @property
@@ -119,7 +120,7 @@ class Waits:
         lost_s = []
         for round in judged:
             seconds = sum(round.by_peer.values())
-            if seconds > LARGE_SHARE * round.round_s:
+            if seconds > LARGE_FRACTION * round.round_s:
                 lost_s.append(seconds)
         is_usual = len(lost_s) >= max(MIN_ROUNDS, USUAL * len(judged))
         return is_usual and sum(lost_s) >= MIN_LOST_S

@@ -101,7 +101,7 @@ class Bootstrapper:
         # The b of the rules above; 0 unless the job uses a Byzantine-robust rule.
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
-        self._parts = model_parts(job)
+        self._fragments = model_fragments(job)
         # If the job fixes the version of the preparation, or a script prepares the data itself,
         # this peer does not adopt its neighbours' version.
         self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
@@ -226,24 +226,18 @@ class Bootstrapper:
         at earlier rounds anyway. And a peer that has only dropped out of its group, for example by
         a pause, has no reason to go back.
         """
-        peers_to_follow = self._local.view.peers_to_follow(
-            own_state, lead=lead, rounds=self._rounds
-        )
+        peers = self._local.view.peers_to_follow(own_state, lead=lead, rounds=self._rounds)
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
-            peers_to_follow = {
-                peer: round for peer, round in peers_to_follow.items() if round > own_state.round
-            }
-        return tuple(peers_to_follow) if len(peers_to_follow) > self._max_byzantine else ()
+            peers = {peer: round for peer, round in peers.items() if round > own_state.round}
+        return tuple(peers) if len(peers) > self._max_byzantine else ()
 
-    def take_up_round(self, peers_to_follow: Sequence[str], *, at_least: int = 0) -> int:
-        """Jump to the round of the `peers_to_follow`, and return that round.
+    def take_up_round(self, peers: Sequence[str], *, at_least: int = 0) -> int:
+        """Jump to the round of the `peers` to follow, and return that round.
 
         `at_least` is the round of the models that they sent; they may have continued since.
         """
         # Skip the b highest rounds, which may be false.
-        followed = sorted(peers_to_follow, key=self._local.view.round_of, reverse=True)[
-            self._max_byzantine
-        ]
+        followed = sorted(peers, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
         return self._counter.follow(followed, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
@@ -283,7 +277,7 @@ class Bootstrapper:
         self._local.progress.start.fetched_bytes = 0
         if holders := self._holders_among(donors):
             donors = [holders[self._failed_downloads % len(holders)]]
-        for fragment in self._parts:
+        for fragment in self._fragments:
             replaced = await self._replace_fragment(donors, fragment)
             if replaced is None:
                 self._failed_downloads += 1
@@ -359,7 +353,7 @@ class Bootstrapper:
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
         earlier_rounds = self._highest_credible(map(view.earlier, models))
         payload: list[Payload] = [donation.model for donation in models.values()]
-        is_last = fragment == self._parts[-1]
+        is_last = fragment == self._fragments[-1]
         command = Bootstrap(newest_round, weights, earlier_rounds, fragment, is_last)
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
@@ -377,7 +371,7 @@ class Bootstrapper:
         return self._local.view.donors(self._local.train_state(), min_round)
 
 
-def model_parts(job: Job) -> tuple[int, ...]:
+def model_fragments(job: Job) -> tuple[int, ...]:
     """Return the numbers of the fragments in which a job's models are fetched, or only
     WHOLE_MODEL. With `model.personal`, the shared layers are one fragment.
     """

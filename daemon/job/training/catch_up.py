@@ -66,11 +66,9 @@ class CatchUp:
             position.rejoin()
         # A peer whose model is trained further than the neighbours' takes only their round.
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
-            peers_to_follow = (
-                bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
-            )
-            if peers_to_follow and self._keeps_model(peers_to_follow):
-                self._rejoin(peers_to_follow)
+            peers = bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
+            if peers and self._keeps_model(peers):
+                self._rejoin(peers)
                 return
             round = await bootstrapper.start(own_state)
         if round is not None:
@@ -104,23 +102,16 @@ class CatchUp:
             return ()
         if trio.current_time() < self._retry_at:
             return ()
-        peers_to_follow = self._bootstrapper.peers_to_follow(
+        peers = self._bootstrapper.peers_to_follow(
             self._local.train_state(), lead=self._exchange.lead
         )
-        return (
-            ()
-            if len(peers_to_follow) == 1 and self._exchange.planner.doubts(peers_to_follow[0])
-            else peers_to_follow
-        )
+        return () if len(peers) == 1 and self._exchange.planner.doubts(peers[0]) else peers
 
-    def goes_back(self, peers_to_follow: tuple[str, ...]) -> bool:
-        """Whether the `peers_to_follow` are at an earlier round than this peer, so that its run has
+    def goes_back(self, peers: tuple[str, ...]) -> bool:
+        """Whether the `peers` to follow are at an earlier round than this peer, so that its run has
         to restart.
         """
-        return (
-            max(map(self._local.view.round_of, peers_to_follow))
-            < self._local.progress.position.round
-        )
+        return max(map(self._local.view.round_of, peers)) < self._local.progress.position.round
 
     async def follow(self, peers_to_follow: tuple[str, ...]) -> bool:
         """Continue at the round of the `peers_to_follow`, with this peer's own model or with the

@@ -91,7 +91,7 @@ class JointModel:
         """The neighbours whose model this peer has to take now."""
         return self._exchange.peers_to_follow()
 
-    def goes_back(self, peers_to_follow: tuple[str, ...]) -> bool:
+    def goes_back(self, peers: tuple[str, ...]) -> bool:
         """Return False: of two joint models the later one wins, so no peer goes back to an earlier
         round."""
         return False

@@ -48,7 +48,7 @@ from daemon.job.state.local_peer import LocalPeer
 from daemon.job.sums.transfers import SHARE
 from daemon.job.training.bootstrap import (
     TENSORS,
-    model_parts,
+    model_fragments,
 )
 from daemon.job.training.configuration import Start
 from daemon.job.training.defaults import Choice, choice_of, has_plan
@@ -334,7 +334,7 @@ class Run:
         """
         if not sent:
             self._check_serving()
-        if not sent and fragment not in model_parts(self._job):
+        if not sent and fragment not in model_fragments(self._job):
             raise FetchFailed(f"this job's models are not sent by fragment {fragment}")
         try:
             taken, vector = await self.ask(Snapshot(fragment, sent), SnapshotTaken)

@@ -195,14 +195,14 @@ class Supervisor:
             # the run is loaded. There is no checkpoint to save yet.
             is_computing_features = local.progress.start.features is not None
             if is_computing_features and not self._places.has(self._config.job):
-                self._end_run()  # the learner goes on computing features in the next time slice
+                self._cancel_learner()  # the features are continued in the job's next time slice
             # The job has lost its place during the run: save, and end the learner. A finished run
             # keeps its status, and is not loaded again.
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
-                self._end_run()
+                self._cancel_learner()
             # This peer's site in the study has changed, so the learner must be configured anew.
             if self._configuration.has_site_changed():
                 await self.save()
@@ -228,9 +228,9 @@ class Supervisor:
         starts if the job may run.
         """
         self.people.try_again()
-        self._end_run()
+        self._cancel_learner()
 
-    def _end_run(self) -> None:
+    def _cancel_learner(self) -> None:
         """End the current learner without saving. `_supervise` then waits for a job again."""
         self.script.retry()
         if self._job_scope is not None:
