@@ -1,5 +1,4 @@
-"""Stores one file of a base (a pretrained model) during its download. If the file's hash is wrong
-at the end, this module finds the neighbour that sent the wrong bytes.
+"""Stores one file of a base during its download, and finds out who has sent wrong bytes.
 
 Theory of operation. The job lists only the hash of each whole file, so wrong bytes are noticed only
 when a file is complete. If one neighbour has sent the whole file, that neighbour is the cause.
@@ -93,17 +92,17 @@ class PartialFile:
             doubted = self._doubted
             self._doubted = []
             wrong = {
-                part.sender for part in doubted if self._hash(part.begin, part.end) != part.sha256
+                sent.sender for sent in doubted if self._hash(sent.begin, sent.end) != sent.sha256
             }
             return Checked(True, frozenset(wrong))
-        senders = frozenset(part.sender for part in self._ranges)
+        senders = frozenset(sent.sender for sent in self._ranges)
         if len(senders) <= 1:
             self._empty()
             return Checked(False, wrong=senders - {EARLIER})
         # Any of the senders may be the cause, so keep the hashes of their ranges for later.
-        ranges_with_sender = [part for part in self._ranges if part.sender != EARLIER]
+        ranges_with_sender = [sent for sent in self._ranges if sent.sender != EARLIER]
         self._doubted += [
-            replace(part, sha256=self._hash(part.begin, part.end)) for part in ranges_with_sender
+            replace(sent, sha256=self._hash(sent.begin, sent.end)) for sent in ranges_with_sender
         ]
         del self._doubted[:-MAX_DOUBTED]
         self._empty()

@@ -1,28 +1,11 @@
 """Decides which members this peer's owner has approved as partners in secure sums.
 
-With secure aggregation, peers reveal only the sum of their updates. A sum hides an update only
-among members that really are other parties. So the owner approves a list of members together with
-the job, and each sum must contain a minimum number of them: the job's "smallest group". This module
-keeps that list up to date in `LocalPeer.approvals` (`daemon.job.state.approved_members`).
+The owner approves them together with the job. This module keeps them up to date in
+`LocalPeer.approvals`. Read `daemon.job.state.approved_members` first: it says why they are needed,
+when an approval is open, and when an update repeats.
 
 It also fills in the smallest group of a submitted job. And it stores the smallest group and the
 recipients of the last job that could run here, so that the board notices a job that protects less.
-The *store* is the daemon's database. `record_of` and `group_of` build entries for it, and
-`local.remember` writes them.
-
-Terms:
-- a *run* is one submission of a job. The `JobBoard` holds the current one as `posted`;
-- a network has a *first* job. Further jobs can be *added*, and members join those one by one;
-- `approvals.named` has the approved members. It is None while the approval is *open*: members that
-  arrive are then still added to it;
-- a member is *able to sum* if it is live, trains the job, and its release is not known to lack
-  secure aggregation;
-- an approved member is set *aside* while it cannot take part. It then does not count;
-- an update *repeats* if training again gives the same values. Two sums whose groups differ by one
-  member would then reveal that member's update, so the group of the last sum is remembered, as
-  `approvals.summed`. The peer then sums only in that group, until its owner approves another;
-- `approvals.current` has the members that count now: `summed` if that is set, and otherwise the
-  approved members that are not aside.
 
 Rules kept here:
 - an approval names the members that were shown to the owner. Submitting a job approves the members
@@ -30,15 +13,14 @@ Rules kept here:
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
 - a job that only has the algorithm dpsgd in place of scaffold keeps the members of the run before,
-  also at its author. gossipd submits such a job by itself when a member with an older release
+  also at its leader. gossipd submits such a job by itself when a member with an older release
   joins, so a newcomer can cause that change, and must not count because of it;
 - so does a run that this peer's script submits: its owner is not shown who has joined meanwhile;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
-- in a study (a job that lists its sites), only the members of the expected sites count. An approval
-  also names those that are offline, but no member that joins later: a member that issues
-  certificates could certify anybody for a site.
+- in a study, only the members of the expected sites count. An approval also names those that are
+  offline, but no member that joins later: an issuer could certify anybody for a site.
 """
 
 from __future__ import annotations
@@ -49,7 +31,7 @@ from collections.abc import Collection
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.consent import smallest_group
 from daemon.job.posting.posted_job import PostedJob
-from daemon.job.state.approved_members import APPROVED, able_to_sum, group_of, record_of
+from daemon.job.state.approved_members import APPROVED, able_to_sum, approval_entry, last_sum_entry
 from daemon.job.state.local_peer import LocalPeer
 from learner.job.defaults import is_fallback
 from learner.job.secure_sums import MIN_MEMBERS, check_members, for_members
@@ -178,20 +160,19 @@ class ApprovalKeeper:
         if not posted.job.privacy.secure_aggregation:
             return {}
         # A peer whose updates repeat is bound to the group `approvals.summed`. Bind it to the newly
-        # approved members instead: `group_of` builds the store entry that overwrites `summed`. An
-        # empty group leaves the peer unbound.
+        # approved members instead. An empty group leaves the peer unbound.
         bound_group = frozenset[str]()
         if members is not None and self._local.approvals.summed:
             bound_group = frozenset({*members, self._local.overlay.my_id})
         bound_group -= self._ineligible(posted.job, bound_group)
-        return self._member_entries(posted, members) | group_of(bound_group)
+        return self._member_entries(posted, members) | last_sum_entry(bound_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """Return store entries that approve `members` and this peer; None leaves the approval
         open."""
         approved = None if members is None else {*members, self._local.overlay.my_id}
-        for_run = record_of(posted.run, approved, APPROVED)
-        return for_run | record_of(LAST_APPROVAL, approved, APPROVED)
+        for_run = approval_entry(posted.run, approved, APPROVED)
+        return for_run | approval_entry(LAST_APPROVAL, approved, APPROVED)
 
     # Keeping the current approval up to date.
 
@@ -219,7 +200,7 @@ class ApprovalKeeper:
         # Store an inherited approval under this run's name, so that it survives a restart.
         if inherited is not None and approvals.stored(posted.run) is None:
             members, origin = inherited  # `origin` says whether the owner was asked
-            self._local.remember(record_of(posted.run, members, origin))
+            self._local.remember(approval_entry(posted.run, members, origin))
         self._update_approval(posted)
 
     async def keep(self) -> None:
@@ -267,7 +248,7 @@ class ApprovalKeeper:
         last_group = frozenset(current_id_of(peer) or peer for peer in approvals.summed)
         if last_group != approvals.summed:
             approvals.summed = last_group
-            local.remember(group_of(last_group))
+            local.remember(last_sum_entry(last_group))
 
         if approvals.named is None:  # the approval is open
             approvals.aside = self._outside_study(posted.job, local.able_to_sum())
@@ -277,7 +258,7 @@ class ApprovalKeeper:
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         aside = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored
-            local.remember(record_of(posted.run, approved, approvals.origin))
+            local.remember(approval_entry(posted.run, approved, approvals.origin))
         if approved != approvals.named or aside != approvals.aside:
             approvals.named = approved
             approvals.aside = aside

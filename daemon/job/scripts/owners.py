@@ -1,24 +1,11 @@
-"""Records in a run's stored `Outcome` who has trained the run, who was missing, and why. A *run* is
-one training by users' own training programs (*scripts*).
+"""Enters into a run's outcome who has trained the run, who was missing, and why.
 
-In this module, an owner is a member, and not a person. The *owners* of a run are the members that
-have trained it, the members whose scripts were expected (`expected`), and the owners of the
-previous run. A member stops being an owner when it is revoked or blocked, withdraws, or is dropped
-from the member table.
-
-Terms:
-- a *notice* is a member's signed message to all other members, on a named *topic*;
-- a *partner* is a peer with which this peer averages (*mixes*) its model in a round;
-- a *statement* is a member's signed report of how much it has trained in a run;
-- the *merge* is the averaging after the last round, which gives all peers the same model;
-- an owner's *report* (`Rounds`) sums up its notices. `trained` counts the rounds in which it took
-  steps, and `alone` those of them in which no partner used its update. `alone` is None if unknown;
-- the topics: SCRIPT says that a member's script is expected, and REASON why a member does not
-  train. At its end, a member sends UNMIXED (the rounds in which no partner used its update), SCORES
-  (its evaluation) and STEPS_SHARE (the fraction of its time in training steps).
+The *owners of a run* are given by their members: those that have trained it, those whose scripts
+were expected (`expected`), and the owners of the previous run. A member stops being one when it is
+revoked or blocked, withdraws, or is dropped from the member table.
 
 Rules kept here:
-- an owner is *missing* if it took part in less than MIN_SHARE of the rounds that any owner has
+- an owner is *missing* if it took part in less than MIN_FRACTION of the rounds that any owner has
   trained. So a single lost exchange of models does not mark a run as incomplete;
 - rounds in which its group was split off from the others do not count (`mixed_rounds`);
 - an owner that has ended says in how many rounds its update was used. That number is used if every
@@ -64,7 +51,7 @@ from overlay.wire.entries import State as MemberState
 
 # A guess. If an owner misses the last third of a run, the accuracy on its classes falls by 13
 # points.
-MIN_SHARE = 0.9
+MIN_FRACTION = 0.9
 MAX_OWNERS = 200  # overflow rule: with more owners, the missing owners are entered first
 # A guess at how much later than this peer the others have evaluated their final models.
 LAST_NOTICES_S = 5.0
@@ -142,7 +129,7 @@ class RunOwners:
         return self._owners() <= training
 
     def _note_partners(self, result: RoundResult, neighbours: Collection[str]) -> None:
-        """Where partners take turns, or exchange in the background, one round's messages say little
+        """Where partners alternate, or exchange in the background, one round's messages say little
         about a split. So these neighbours count in every round."""
         mixed = [*(result.weights or ()), *result.slow_peers]
         partners = mixed if has_steady_partners(self._job) else neighbours
@@ -283,9 +270,9 @@ class RunOwners:
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
         self._count_and_mark_missing(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
-        shares = self._notices.read(STEPS_SHARE, self._run)
+        steps_fractions = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
-            owner.steps_share = shares.get(owner.peer) or owner.steps_share
+            owner.steps_share = steps_fractions.get(owner.peer) or owner.steps_share
             # Enter a score only if it was measured on the same final model as this peer's.
             shown = scores.get(owner.peer)
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
@@ -318,7 +305,7 @@ class RunOwners:
             *(report.trained for report in reports.values()),
         ]
         most_rounds = min(last_round, max(known_rounds))
-        needed_rounds = MIN_SHARE * most_rounds
+        needed_rounds = MIN_FRACTION * most_rounds
         # If others have gone on together, this peer's rounds alone count as little as at theirs.
         others = [owner for owner in present if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:

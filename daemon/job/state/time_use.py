@@ -1,18 +1,13 @@
-"""Adds up how a run's training time is spent, and finds the bottleneck (the `Limit`), so that the
-status can tell the user. This module does no I/O.
+"""Adds up how a run's time is spent, and finds the bottleneck (`Limit`) for the status. No I/O.
 
-A *run* is one training of a job. It consists of *rounds* of local training steps. After a round,
-peers *exchange* and average their models. On slow connections, a *plan* can compress the messages,
-and let one exchange cover several rounds.
-
-A round's time has four parts: training *steps*, waiting for other peers' training, waiting for
+A round's time has four parts: training steps, waiting for other peers' training, waiting for
 transfers, and this peer's other work, such as averaging and evaluating.
 
 Rules kept here:
 - if training steps go on while a transfer is awaited, that time counts as steps, not as waiting;
-- a bottleneck is reported only if steps take less than the fraction LOW_SHARE of the time, and if
-  the time outside of steps (the *lost* time) is long enough to matter. A small model on one machine
-  spends most of each round outside of steps, but its rounds take only milliseconds;
+- a bottleneck is reported only if steps take less than LOW_FRACTION of the time, and if the time
+  outside of steps (the *lost* time) is long enough to matter. A small model on one machine spends
+  most of each round outside of steps, but its rounds take only milliseconds;
 - while the run goes on, fewer than MIN_SLOW slow exchanges in a row are not reported, because a
   plan needs a few rounds to adapt.
 """
@@ -26,7 +21,7 @@ from dataclasses import dataclass
 from daemon.job.state.round_result import RoundResult
 from gossipd.api.metrics import ExchangePlan
 
-LOW_SHARE = 0.5
+LOW_FRACTION = 0.5
 # A bottleneck is reported only if at least this much time is lost: in the whole run, and in each
 # exchange. Both are guesses.
 MIN_LOST_S = 10.0
@@ -89,7 +84,7 @@ class Times:
     @property
     def limit(self) -> Limit | None:
         """What limits these rounds; None if steps take enough of their time."""
-        is_low = self.steps_s < LOW_SHARE * self.total_s
+        is_low = self.steps_s < LOW_FRACTION * self.total_s
         if not is_low or self.lost_s < MIN_LOST_EACH_S * self.exchanges:
             return None
         parts_s = {
@@ -118,8 +113,8 @@ class TimeUse:
         """The typical plan: the median of the last KEPT plans; None if there was no plan.
 
         The median ignores single exchanges with an unusual plan, such as the last exchange of a
-        run. Plans are ordered by their rounds per exchange, then by the steps that overlap with the
-        transfer, then by the bits per value.
+        run. Plans are ordered by their rounds per exchange, then by their overlap, then by the bits
+        per value.
         """
         plans = sorted(
             filter(None, self._plans),
@@ -133,7 +128,7 @@ class TimeUse:
         time.
         """
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
-        # The *merge* is the averaging after the last round. Only its bytes count.
+        # Of the merge, only the bytes count.
         if not result.is_merge:
             self._plans.append(result.plan)
             self.plan = result.plan

@@ -1,4 +1,4 @@
-"""Decides how long a round waits for its partners' messages, from the progress of their transfers.
+"""Decides how long a round waits for its partners' messages, from their transfers' progress.
 
 This module does no I/O. Times are arguments, in seconds.
 
@@ -9,13 +9,6 @@ Rules kept here:
 - a round does not wait for a transfer that has stalled;
 - Byzantine peers may delay on purpose, so if b partners may be Byzantine, the b slowest partners
   cannot extend a round at will.
-
-Terms:
-- in a *round*, a peer trains on its own data and then averages (*mixes*) its model with those of
-  some other peers, its *partners*;
-- a *plan* is the compression and the overlap of training with transfers that the peers choose for
-  slow connections;
-- the *merge* is the averaging after the last round, which gives all peers the same model.
 """
 
 from __future__ import annotations
@@ -39,11 +32,11 @@ MIN_RATE = 12_500
 # afterwards.
 JUDGED_AFTER_S = 20.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
-# MIN_PATIENCE_S. A member that may return is awaited for the fraction RUN_SHARE of the rounds so
-# far, if that is longer.
+# MIN_PATIENCE_S. A member that may return is awaited for RUN_FRACTION of the rounds so far, if that
+# is longer.
 PATIENCE_ROUNDS = 10
 MIN_PATIENCE_S = 60.0
-RUN_SHARE = 0.1
+RUN_FRACTION = 0.1
 # A transfer has stalled after STALL_S without data, but not before STALL_GAPS times its longest
 # gap: if several transfers share a slow connection, data arrives rarely. FIRST_GAP_S is assumed
 # until the first data arrive.
@@ -162,5 +155,5 @@ def end_patience_s(job: Job, progress: Progress) -> float:
 
     The job's setting `training.stall_s` decides, unless it is 0.
     """
-    rounds = max(PATIENCE_ROUNDS, RUN_SHARE * progress.position.round)
+    rounds = max(PATIENCE_ROUNDS, RUN_FRACTION * progress.position.round)
     return job.training.stall_s or max(MIN_PATIENCE_S, rounds * progress.waits.usual_round_s)

@@ -1,19 +1,6 @@
-"""Gives a peer that joins a run, or has fallen behind, a current model: it downloads its
-neighbours' models, starts from their average, and continues at their round.
+"""Gives a current model to a peer that joins a run, or has fallen behind.
 
-Terms:
-- a *run* is one training of a job, and each submission of a job starts a new run;
-- the *learner* is the daemon's child process that holds the model and runs PyTorch;
-- a model's *layout* is the names, shapes and dtypes of its tensors;
-- a *fragment* is a part of the model; with `gossip.fragments`, each round sends only one fragment;
-- the *joint model* is a model of which all peers hold an identical copy;
-- a *script* is a user's own PyTorch training program, which connects to the daemon;
-- a *donor* is a neighbour that gives its model;
-- the *leaders* are the neighbours to whose round this peer has to jump;
-- the *preparation* is the data preprocessing, which has a version;
-- a `TrainState` is what a peer tells its neighbours about its training. Its `round` counts the
-  completed rounds of this run. `trained` also counts the rounds of the earlier runs whose model
-  this run continues; these alone are called `earlier`. `life` is a state such as `training`.
+The peer downloads its donors' models, starts from their average, and continues at their round.
 
 Rules kept here:
 - a model's weight in the average is its number of training records × (1 + the rounds that trained
@@ -25,7 +12,7 @@ Rules kept here:
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
 - of donors that share the joint model of a plan, only one is asked;
-- a joint model (`Exchange.is_all_or_nothing`) comes from one donor, and belongs to exactly its own
+- with an all-or-nothing exchange, the model comes from one donor, and belongs to exactly its own
   round;
 - a peer whose model has another layout than its neighbours' gets an error and does not train.
 """
@@ -114,7 +101,7 @@ class Bootstrapper:
         # The b of the rules above; 0 unless the job uses a Byzantine-robust rule.
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
-        self._parts = model_parts(job)
+        self._fragments = model_fragments(job)
         # If the job fixes the version of the preparation, or a script prepares the data itself,
         # this peer does not adopt its neighbours' version.
         self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
@@ -202,8 +189,8 @@ class Bootstrapper:
 
     async def start(self, own_state: TrainState) -> int | None:
         """Replace this peer's model by the average of the neighbours' trained models. If this peer
-        has completed rounds of this run, only the models of its leaders are used. Returns the round
-        to continue at; None if there are no such neighbours.
+        has completed rounds of this run, only the models of its peers to follow are used. Returns
+        the round to continue at; None if there are no such neighbours.
 
         Donors whose models do not arrive are asked again. If b neighbours may be Byzantine, the
         peer waits a limited time for more than 2b models.
@@ -232,31 +219,25 @@ class Bootstrapper:
         return self._donors(min_round=1 if own_state.trained else 0)
 
     def peers_to_follow(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """Return the leaders (`View.peers_to_follow`); empty if all of them may be Byzantine.
+        """Return `View.peers_to_follow`; empty if all of them may be Byzantine.
         `lead` is how many rounds a neighbour may be ahead before this peer counts as left behind.
 
-        In two cases, only neighbours that are ahead can lead. In async mode, slower peers are at
-        earlier rounds anyway. And a peer that has only dropped out of its group, for example by a
-        pause, has no reason to go back.
+        In two cases, only neighbours that are ahead are followed. In async mode, slower peers are
+        at earlier rounds anyway. And a peer that has only dropped out of its group, for example by
+        a pause, has no reason to go back.
         """
-        peers_to_follow = self._local.view.peers_to_follow(
-            own_state, lead=lead, rounds=self._rounds
-        )
+        peers = self._local.view.peers_to_follow(own_state, lead=lead, rounds=self._rounds)
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
-            peers_to_follow = {
-                peer: round for peer, round in peers_to_follow.items() if round > own_state.round
-            }
-        return tuple(peers_to_follow) if len(peers_to_follow) > self._max_byzantine else ()
+            peers = {peer: round for peer, round in peers.items() if round > own_state.round}
+        return tuple(peers) if len(peers) > self._max_byzantine else ()
 
-    def take_up_round(self, peers_to_follow: Sequence[str], *, at_least: int = 0) -> int:
-        """Jump to the round of the `peers_to_follow`, and return that round.
+    def take_up_round(self, peers: Sequence[str], *, at_least: int = 0) -> int:
+        """Jump to the round of the `peers` to follow, and return that round.
 
         `at_least` is the round of the models that they sent; they may have continued since.
         """
         # Skip the b highest rounds, which may be false.
-        followed = sorted(peers_to_follow, key=self._local.view.round_of, reverse=True)[
-            self._max_byzantine
-        ]
+        followed = sorted(peers, key=self._local.view.round_of, reverse=True)[self._max_byzantine]
         return self._counter.follow(followed, at_least=at_least)
 
     async def join(self, donors: Sequence[str]) -> int | None:
@@ -296,7 +277,7 @@ class Bootstrapper:
         self._local.progress.start.fetched_bytes = 0
         if holders := self._holders_among(donors):
             donors = [holders[self._failed_downloads % len(holders)]]
-        for fragment in self._parts:
+        for fragment in self._fragments:
             replaced = await self._replace_fragment(donors, fragment)
             if replaced is None:
                 self._failed_downloads += 1
@@ -309,8 +290,8 @@ class Bootstrapper:
             # The algorithm keeps a sum over all peers, as gradient tracking does, and this peer has
             # lost its summand. Publishing a new member entry makes all peers restart that sum.
             self._local.overlay.describe_me()
-        # A joint model belongs to exactly its own round. Otherwise, go to the round that the donors
-        # have reached by now.
+        # The model of an all-or-nothing exchange belongs to exactly its own round. Otherwise, go to
+        # the round that the donors have reached by now.
         if self._is_all_or_nothing:
             round = command.round
             self._counter.jump_to(round)
@@ -372,7 +353,7 @@ class Bootstrapper:
         weights = tuple(donation.weight(view.earlier(peer)) for peer, donation in models.items())
         earlier_rounds = self._highest_credible(map(view.earlier, models))
         payload: list[Payload] = [donation.model for donation in models.values()]
-        is_last = fragment == self._parts[-1]
+        is_last = fragment == self._fragments[-1]
         command = Bootstrap(newest_round, weights, earlier_rounds, fragment, is_last)
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
@@ -390,8 +371,8 @@ class Bootstrapper:
         return self._local.view.donors(self._local.train_state(), min_round)
 
 
-def model_parts(job: Job) -> tuple[int, ...]:
-    """Return the parts in which a job's models are fetched: the numbers of the fragments, or only
+def model_fragments(job: Job) -> tuple[int, ...]:
+    """Return the numbers of the fragments in which a job's models are fetched, or only
     WHOLE_MODEL. With `model.personal`, the shared layers are one fragment.
     """
     count = job.gossip.fragments
