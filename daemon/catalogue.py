@@ -43,7 +43,7 @@ from daemon.job.local_job import LocalJob
 from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.member_versions import MemberVersions
-from daemon.job.posting.participation import Part, Participation
+from daemon.job.posting.participation import JobEntry, Participation
 from daemon.job.processes.kept_learner import StartLearner
 from daemon.job.state.average_notes import AverageNote
 from daemon.job.state.local_peer import LocalPeer, ReservedSteps
@@ -211,7 +211,7 @@ class Catalogue:
             for job_id, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
                     # This peer trained the job under another key, so announce it again.
-                    self._participation.announce(job_id, Part())
+                    self._participation.announce(job_id, JobEntry())
                 self._nursery.start_soon(self._run, added)
             for task in (
                 self.sent.run,
@@ -383,8 +383,8 @@ class Catalogue:
         """
         job = added.job
         self._added[job.id] = added
-        # A `Part` says that this peer trains the job, and None says that it does not.
-        self._participation.announce(job.id, Part() if job.config.learner.enabled else None)
+        # A `JobEntry` says that this peer trains the job, and None says that it does not.
+        self._participation.announce(job.id, JobEntry() if job.config.learner.enabled else None)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
         self._follow()

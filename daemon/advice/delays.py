@@ -109,7 +109,7 @@ def slower_peers(job: LocalJob) -> Finding | None:
     slowest = job.local.name_of(next(iter(waits.shares_by_peer())))
     text = f"waits {100 * (waits.share or 0):.0f} % of its time, mostly for {slowest}"
     change = shorter_waits(job.posted.job)
-    leader = progress.author or "you"
+    leader = progress.leader_name or "you"
     remedy = Remedy(f"to wait less, {leader} can submit the job with {change}", page="")
     message = Message(f"this peer {text}", remedy, page=f"this site {text}")
     return Finding("waiting", "note", message)

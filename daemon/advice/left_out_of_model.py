@@ -28,10 +28,10 @@ def left_out_of_model(job: LocalJob) -> Message | None:
     if not provenance.model_sha256:
         return None
     opening = "Training is finished" if has_model else "The others have finished"
-    is_leader = not progress.author
+    is_leader = not progress.leader_name
     # A peer in the state OFF is not meant to train. `is_in_model` returns None if it cannot tell.
     if progress.state is not State.OFF and is_in_model(job, provenance) is False:
-        who = progress.author or "You"
+        who = progress.leader_name or "You"
         message = Message(
             f"{opening}, but this site's records are not in the model.",
             Remedy(
@@ -88,5 +88,5 @@ def _only_inherited(job: LocalJob, provenance: Provenance) -> list[str]:
         "this site" if part.peer == me else local.name_of(part.peer)
         for part in provenance.inherited
         if part.key not in trained
-        and (part.peer == me or (not local.progress.author and is_live(part.peer)))
+        and (part.peer == me or (not local.progress.leader_name and is_live(part.peer)))
     ]

@@ -38,7 +38,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
         detail = first.detail.prefixed(f"{first.name}: ")
         remedies.append(Remedy(f"{detail}.", page=f"{detail.for_page()}."))
     remedies.append(remedy_for(first, is_certified=is_certified))
-    is_leader = not progress.author
+    is_leader = not progress.leader_name
     if is_leader and could_begin(job, sites):
         remedies.append(WITHOUT)
     return Message(sentence, *remedies)

@@ -206,10 +206,10 @@ def described(job: LocalJob) -> SecureSums | None:
     # while the approval is open.
     new = shown if is_inactive else shown - (approvals.named or counting)
     # If updates repeat, the group of the last sum is binding. So a member outside that group is new
-    # too, if it could take part and is not set `aside` (it does not train the job, or is not among
-    # its sites).
-    if last_group := keeper.summed():
-        new |= ((shown - last_group) & keeper.possible()) - approvals.aside
+    # too, if it could take part and is not set `not_training` (it does not train the job, or is not
+    # among its sites).
+    if last_group := keeper.last_sum_members():
+        new |= ((shown - last_group) & keeper.possible()) - approvals.not_training
     question = ""
     if new or _can_go_on(job, keeper.departed()):
         question = _approval_prompt(job, shown, new, posted.job.peers_needed)
@@ -307,14 +307,14 @@ def _approval_prompt(
     if len(shown) < smallest:
         text += f" They are fewer than {smallest}: approve again when more have joined."
     # Updates repeat, and the approval would add members to the group of the last sum.
-    if (summed := job.approval_keeper.summed()) and shown - summed:
+    if (last_sum_members := job.approval_keeper.last_sum_members()) and shown - last_sum_members:
         text += f" {NEWCOMERS}"
     return f"{text} {DEPARTED.format(_names(job, departed))}" if departed else text
 
 
 def _can_go_on(job: LocalJob, departed: frozenset[str]) -> bool:
     """Whether members have departed, and the others are enough for a sum."""
-    remaining = job.approval_keeper.shown() - departed - job.local.approvals.aside
+    remaining = job.approval_keeper.shown() - departed - job.local.approvals.not_training
     return bool(departed) and len(remaining) >= job.local.approvals.current.smallest
 
 

@@ -51,7 +51,7 @@ def withdrawn_sites(job: LocalJob) -> Message | None:
             sentences.append(f"{', '.join(names)} {'have' if len(names) > 1 else 'has'} {kind}.")
 
     settings = job.posted.job
-    who = "The founder" if progress.author else "You"
+    who = "The founder" if progress.leader_name else "You"
     without = f"without {', '.join(kind_by_site)}"
     if len(settings.study.expected) - len(kind_by_site) < min_sites(settings):
         remedy = TOO_FEW

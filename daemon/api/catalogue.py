@@ -84,7 +84,7 @@ async def join(
 async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
     # If this peer was in a secure sum, later sums without it could reveal its update.
-    is_exposed = named(node, name).approval_keeper.summed()
+    is_exposed = named(node, name).approval_keeper.last_sum_members()
     answer = await _take_part(node, name, Terms(joined=False))
     if is_exposed:
         answer["warning"] = LEAVING

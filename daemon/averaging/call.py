@@ -1,7 +1,8 @@
 """Runs one call: gathers the members that call with the same key, and sums until a sum succeeds.
 
 The members exchange their shares, and then their slices. An *attempt* is one agreement on the sum
-group (`callers`), followed by one sum. `Mask` describes that group, even for a sum without masks.
+group (`callers`), followed by one sum. `MaskForGroup` describes that group, even for a sum without
+masks.
 
 Rules kept here:
 - an unmasked sum that fails is repeated by the remaining members. A masked sum is never repeated,
@@ -30,7 +31,7 @@ from daemon.averaging.used_key import UsedKey
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.sum_notes import Ready
 from daemon.job.sums import events
-from daemon.job.sums.events import Mask
+from daemon.job.sums.events import MaskForGroup
 from daemon.job.sums.transfers import RETRY_S, SHARE, SLICE, Incoming, Served, all_reduce
 from learner.job.secure_sums import MAX_MEMBERS
 from learner.protocol import means
@@ -80,7 +81,7 @@ class Call:
         self.callers = Callers(partners, request, layout, used, after=after)
         self._served = Served()  # the shares and slices that this peer gives to the others
         # The groups of this call's attempts, by their digests.
-        self._attempts: dict[str, Mask] = {}
+        self._attempts: dict[str, MaskForGroup] = {}
         self._mean_group = ""  # the digest of the mean's group
         # The members whose data were missing when the last attempt ended.
         self._awaited: Iterable[str] = ()
@@ -177,7 +178,7 @@ class Call:
         self._on_failed_sum(mask)
         await trio.sleep(RETRY_S)
 
-    def _on_failed_sum(self, mask: Mask) -> None:
+    def _on_failed_sum(self, mask: MaskForGroup) -> None:
         """Report why the sum of a group has failed, before `run` tries again.
 
         A masked sum is not repeated, so raise AverageFailed, unless another member has the mean.
@@ -197,7 +198,7 @@ class Call:
         self._local.report("average.retry", data)
 
     async def _sum(
-        self, mask: Mask, secret: X25519PrivateKey, incoming: Incoming
+        self, mask: MaskForGroup, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
         """Return the parts of a group's mean, or None if the agreement has given up."""
         dtype_counts = self._layout.dtype_counts
@@ -267,7 +268,7 @@ class Call:
             raise self._bad_number_from(donors[0])
         self._keep_mean(mask, [mean])
 
-    def _keep_mean(self, mask: Mask, parts: Sequence[Payload]) -> None:
+    def _keep_mean(self, mask: MaskForGroup, parts: Sequence[Payload]) -> None:
         """Store the mean of the group `mask` as this call's result."""
         weights = {peer: ready.weight for peer, ready in mask.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
@@ -284,7 +285,9 @@ class Call:
         await self.callers.until(lambda: self.callers.given_up or is_done())
         return self.callers.given_up is None
 
-    async def _compute(self, mask: Mask, command: means.MeanCommand, *payload: Payload) -> Buffer:
+    async def _compute(
+        self, mask: MaskForGroup, command: means.MeanCommand, *payload: Payload
+    ) -> Buffer:
         """Run a command in the process that does the arithmetic, and return its bytes. Raises
         AverageFailed if a member has sent a bad number, or if the values cannot be summed.
         """
@@ -393,7 +396,7 @@ def outdated(request: Request, last_number: int, peers: Iterable[str] = ()) -> A
     return AverageFailed("late", text, remedy, peers)
 
 
-def _terms(mask: Mask, *, is_masked: bool) -> tuple[Term, ...]:
+def _terms(mask: MaskForGroup, *, is_masked: bool) -> tuple[Term, ...]:
     """Describe a group for the process that computes, with normalized weights. Raises AverageFailed
     if the weights give no mean.
     """

@@ -8,9 +8,9 @@ The agreement is a state machine: `handle` gives it events, and performs its eff
 kinds of notes. `GroupTerms` says which members the sender hears from and approves. `SumState` (a
 member's `standing`) says how far the sender is; it has `ready`, with a new public key for masking,
 once the sender's values wait for a group. When all members of a group are ready and propose that
-same group, the agreement has the effect `Mask`, which means "sum with this group", even without
-masks. The effect `GiveUp` ends an attempt. The event `TakesPart` says whether the others are to
-wait for this peer.
+same group, the agreement has the effect `MaskForGroup`, which means "sum with this group", even
+without masks. The effect `GiveUp` ends an attempt. The event `TakesPart` says whether the others
+are to wait for this peer.
 
 There is a shortcut. A call that expects only the kept group sends one note to each member: its
 *offer* to sum with that group again (`AverageAgain`). A member that has the offers of all begins
@@ -100,7 +100,7 @@ class Callers:
         self.agreement = Agreement(
             self._me, run=self._run, rounds=1, session=self._session, approved=self._approved
         )
-        self.mask: events.Mask | None = None
+        self.mask: events.MaskForGroup | None = None
         self.given_up: events.GiveUp | None = None
         # For each member that says that this mean is over: the number of its last mean.
         self.last_numbers: dict[str, int] = {}
@@ -144,7 +144,7 @@ class Callers:
         else:  # begin the agreement
             self.handle(events.TakesPart(True))
 
-    async def agree(self, ready: Ready) -> events.Mask | None:
+    async def agree(self, ready: Ready) -> events.MaskForGroup | None:
         """Announce that this peer's values are ready, and return the agreed group.
 
         Returns None if the mean is over, or if the shortcut or the agreement was given up. Raises
@@ -404,7 +404,7 @@ class Callers:
                 case events.Send(note, str(peer)):
                     self._unsent.setdefault(peer, {}).pop(type(note), None)
                     self._unsent[peer][type(note)] = note
-                case events.Mask():
+                case events.MaskForGroup():
                     self.mask = effect
                     self._used.callers.clear()
                 case events.GiveUp():

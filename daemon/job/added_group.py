@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from daemon.job.posting.participation import JobMembers, Participation, Parts
+from daemon.job.posting.participation import JobEntries, JobMembers, Participation
 from daemon.job.posting.spreading import PERMITTED
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.messages import (
@@ -95,9 +95,9 @@ class AddedGroup:
         self.traffic = overlay.traffic
         self.fetch = overlay.fetch
 
-    def _parts(self) -> Parts:
+    def _job_entries(self) -> JobEntries:
         """Return the live members that train this job, each with its entry for the job."""
-        return self._participation.parts(self.job)
+        return self._participation.job_entries(self.job)
 
     @property
     def links(self) -> dict[str, Link]:
@@ -112,7 +112,7 @@ class AddedGroup:
 
     def is_trained_with(self, peer: str) -> bool:
         """Return whether both this peer and `peer` train the job."""
-        return {peer, self._overlay.my_id} <= self._parts().keys()
+        return {peer, self._overlay.my_id} <= self._job_entries().keys()
 
     def send_note(self, peer: str, body: bytes) -> None:
         """Send an encoded note, wrapped in an envelope that names this job."""
@@ -125,7 +125,7 @@ class AddedGroup:
 
     def follow(self) -> None:
         """Ask the overlay for links to the job's current members, if this peer trains the job."""
-        members = frozenset(self._parts())
+        members = frozenset(self._job_entries())
         wanted = self._choice, members if self._overlay.my_id in members else frozenset()
         if wanted != self._wanted:
             self._wanted = wanted
@@ -145,7 +145,7 @@ class AddedGroup:
         """Tell all members that this peer has restarted in this job. If `part` is given, also tell
         them that this is its part of the data.
         """
-        own_part = self._parts().get(self._overlay.my_id)
+        own_part = self._job_entries().get(self._overlay.my_id)
         if own_part is not None:
             changed = replace(own_part, restarts=own_part.restarts + 1)
             self._participation.announce(

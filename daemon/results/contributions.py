@@ -1,14 +1,14 @@
 """Finds out whose data are in a run's model, for the status, the report and exported models.
 
-A `Part` is one site's contribution in the provenance (`daemon.job.provenance.statements`). A *gap*
-is a reason why the provenance may not name all contributors. A member is reported as left out only
-if no gap could hide its contribution, which `unrecorded(gaps)` tells.
+A `Contributor` is one site's contribution in the provenance (`daemon.job.provenance.statements`). A
+*gap* is a reason why the provenance may not name all contributors. A member is reported as left out
+only if no gap could hide its contribution, which `unrecorded(gaps)` tells.
 """
 
 from __future__ import annotations
 
 from daemon.job.local_job import LocalJob
-from daemon.job.provenance.statements import GAPS, OLDER, Part, Provenance, unrecorded
+from daemon.job.provenance.statements import GAPS, OLDER, Contributor, Provenance, unrecorded
 from daemon.job.state.contribution import Tally, read_tally
 from gossipd.api.record import Contributions
 from overlay.identity.certificates import site_of
@@ -118,7 +118,7 @@ def _tally(job: LocalJob, run: str) -> Tally | None:
     return contribution.tally if run == contribution.run else read_tally(job.local.store, run)
 
 
-def _is_named(job: LocalJob, peer: str, parts: list[Part]) -> bool:
+def _is_named(job: LocalJob, peer: str, parts: list[Contributor]) -> bool:
     """Whether one of the `parts` belongs to a member: by its id, by the id of its former key, or by
     its site.
     """

@@ -15,7 +15,7 @@ import trio
 
 from daemon.advice.headline import headline
 from daemon.job.provenance.sealing import verify
-from daemon.job.provenance.statements import Part, Statement
+from daemon.job.provenance.statements import Contributor, Statement
 from daemon.job.state.contribution import kept_key, tally_key
 from learner.job.settings import Algorithm, Data, Gossip, Job, Model, Partition, Privacy, Training
 from learner.job.settings import Study as Roster
@@ -335,7 +335,7 @@ async def test_a_members_claim_of_inherited_sites_is_its_own_and_stops_nobody(
         await a.job.submit(job_with(start=begins))
         liar = await start("liar", learner={"approve": "always"})
         await liar.until(lambda: liar.job.run)
-        parts = tuple(Part(name=f"{n:02}" + "\1" * 48, peer=f"{n:064}") for n in range(64))
+        parts = tuple(Contributor(name=f"{n:02}" + "\1" * 48, peer=f"{n:064}") for n in range(64))
         text = msgspec.json.encode(Statement(name="liar", is_shared=True, inherited=parts))
         liar.job.notices.post("statement", text.decode(), run=liar.job.run)
         await study.start("b", 60)

@@ -71,7 +71,7 @@ async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bo
         raise job_invalid(NO_JOB)
     # If this peer was in a secure sum, the difference to later sums without it could reveal its
     # update.
-    is_exposed = bool(job.approval_keeper.summed())
+    is_exposed = bool(job.approval_keeper.last_sum_members())
     try:
         await job.withdraw(kind)
     except OSError as error:

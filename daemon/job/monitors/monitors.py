@@ -54,7 +54,7 @@ class Monitors:
         self._pace = Pace(
             job,
             configured.message_bytes,
-            local.progress.author,
+            local.progress.leader_name,
             has_partners=local.trainers.count_others() > 0,
         )
         can_evaluate = job.trains_script or configured.test_samples > 0

@@ -46,7 +46,7 @@ class Pace:
 
     job: Job
     message_bytes: int
-    author: str = ""  # the name of the leader, who can change the job; '' if it is this peer
+    leader_name: str = ""  # the name of the leader, who can change the job; '' if it is this peer
     has_partners: bool = False  # whether the network has, or had in this run, other training peers
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     _late_rounds: int = 0
@@ -107,7 +107,11 @@ class Pace:
     def _remedy_prefix(self) -> str:
         """The beginning of a remedy. Only the leader can change the job, so other owners read that
         the leader is told."""
-        return f"{self.author}, who submitted the job, is told to use" if self.author else "Use"
+        return (
+            f"{self.leader_name}, who submitted the job, is told to use"
+            if self.leader_name
+            else "Use"
+        )
 
     @property
     def _local_steps(self) -> str:

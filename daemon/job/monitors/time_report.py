@@ -199,4 +199,4 @@ class TimeReport:
         return f"more training.{'local_epochs' if training.local_epochs else 'local_steps'}"
 
     def _submit_with(self, change: str) -> str:
-        return f"{self._local.progress.author or 'you'} can submit the job with {change}"
+        return f"{self._local.progress.leader_name or 'you'} can submit the job with {change}"

@@ -159,10 +159,10 @@ class ApprovalKeeper:
         None leaves the approval open."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        # A peer whose updates repeat is bound to the group `approvals.summed`. Bind it to the newly
-        # approved members instead. An empty group leaves the peer unbound.
+        # A peer whose updates repeat is bound to the group `approvals.last_sum_members`. Bind it to
+        # the newly approved members instead. An empty group leaves the peer unbound.
         bound_group = frozenset[str]()
-        if members is not None and self._local.approvals.summed:
+        if members is not None and self._local.approvals.last_sum_members:
             bound_group = frozenset({*members, self._local.overlay.my_id})
         bound_group -= self._ineligible(posted.job, bound_group)
         return self._member_entries(posted, members) | last_sum_entry(bound_group)
@@ -245,28 +245,28 @@ class ApprovalKeeper:
         current_id_of = local.overlay.members.revocations.successor
         # Update the ids in the group of the last sum. A revoked member stays under its old id,
         # because the group must not change without the owner.
-        last_group = frozenset(current_id_of(peer) or peer for peer in approvals.summed)
-        if last_group != approvals.summed:
-            approvals.summed = last_group
+        last_group = frozenset(current_id_of(peer) or peer for peer in approvals.last_sum_members)
+        if last_group != approvals.last_sum_members:
+            approvals.last_sum_members = last_group
             local.remember(last_sum_entry(last_group))
 
         if approvals.named is None:  # the approval is open
-            approvals.aside = self._outside_study(posted.job, local.able_to_sum())
+            approvals.not_training = self._outside_study(posted.job, local.able_to_sum())
             return
         # The approval is closed. Update its ids, drop the revoked members, and set aside the
         # members that cannot take part now.
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
-        aside = self._ineligible(posted.job, approved)
+        not_training = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored
             local.remember(approval_entry(posted.run, approved, approvals.origin))
-        if approved != approvals.named or aside != approvals.aside:
+        if approved != approvals.named or not_training != approvals.not_training:
             approvals.named = approved
-            approvals.aside = aside
+            approvals.not_training = not_training
             local.touch()
 
     # What the owner needs to know.
 
-    def summed(self) -> frozenset[str]:
+    def last_sum_members(self) -> frozenset[str]:
         """Return the group of this peer's last sum, if a sum in another group would reveal an
         update. Otherwise the set is empty."""
         posted = self._secure_job()
@@ -278,13 +278,13 @@ class ApprovalKeeper:
         # further sums.
         if starts_fresh or progress.state.is_finished:
             return frozenset()
-        return self._local.approvals.summed
+        return self._local.approvals.last_sum_members
 
     def departed(self) -> frozenset[str]:
-        """Return the members of `summed` that are now ineligible, or that an approval would
-        omit."""
+        """Return the members of `last_sum_members` that are now ineligible, or that an approval
+        would omit."""
         posted = self._board.posted
-        last_group = self.summed()
+        last_group = self.last_sum_members()
         if posted is None or not last_group:
             return frozenset()
         return self._ineligible(posted.job, last_group) | (last_group - self.shown())

@@ -44,7 +44,7 @@ class LeftOut:
         """Return the live members that slow down the others, with the reason, by id. Empty unless
         this peer is the leader, and so can change the job."""
         # `author` is '' if this peer is the leader.
-        return {} if self._local.progress.author else self._reasons_by_member(SLOW)
+        return {} if self._local.progress.leader_name else self._reasons_by_member(SLOW)
 
     def on_slow_lines(self) -> set[str]:
         """Return the members from `slow` whose reason is a connection that is too slow

@@ -24,7 +24,7 @@ Number = Annotated[int, msgspec.Meta(ge=-1, lt=2**31)]
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class JobEntry:
     """A member's entry for an added job that it trains.
 
     - `number`: the index of its part of a shared data set; −1 if it has none.
@@ -36,16 +36,16 @@ class Part:
     restarts: int = 0
 
 
-Parts = Mapping[str, Part]  # by peer id
+JobEntries = Mapping[str, JobEntry]  # by peer id
 
 
-def _encode(jobs: dict[str, Part]) -> str:
-    return json.dumps({job: astuple(part) for job, part in sorted(jobs.items())})
+def _encode(jobs: dict[str, JobEntry]) -> str:
+    return json.dumps({job: astuple(job_entry) for job, job_entry in sorted(jobs.items())})
 
 
-def _decode(text: str) -> dict[str, Part]:
+def _decode(text: str) -> dict[str, JobEntry]:
     entries = msgspec.json.decode(text, type=dict[str, tuple[Number, Number]])
-    return {job: Part(number, restarts) for job, (number, restarts) in entries.items()}
+    return {job: JobEntry(number, restarts) for job, (number, restarts) in entries.items()}
 
 
 # One member's entries by job, as the JSON {job: [number, restarts]}.
@@ -60,16 +60,16 @@ class Participation:
         self._members = members
         # Caches by job. `_cached_versions` are those of the notices and the member table from
         # which they were computed.
-        self._announced: dict[str, dict[str, Part]] = {}
-        self._live_parts: dict[str, dict[str, Part]] = {}
+        self._announced: dict[str, dict[str, JobEntry]] = {}
+        self._live_entries: dict[str, dict[str, JobEntry]] = {}
         self._cached_versions = (-1, -1)
 
-    def parts(self, job: str) -> Parts:
+    def job_entries(self, job: str) -> JobEntries:
         """Return the live members that train a job."""
         self._update()
-        return self._live_parts.get(job, {})
+        return self._live_entries.get(job, {})
 
-    def announced(self, job: str) -> Parts:
+    def announced(self, job: str) -> JobEntries:
         """Return the members that train a job, including those that are not live."""
         self._update()
         return self._announced.get(job, {})
@@ -81,19 +81,19 @@ class Participation:
             return
         self._cached_versions = versions
         self._announced = {}
-        self._live_parts = {}
+        self._live_entries = {}
         for peer, jobs in self._notices.read_newest(JOBS).items():
-            for job, part in jobs.items():
-                self._announced.setdefault(job, {})[peer] = part
+            for job, job_entry in jobs.items():
+                self._announced.setdefault(job, {})[peer] = job_entry
                 if self._members.is_live(peer):
-                    self._live_parts.setdefault(job, {})[peer] = part
+                    self._live_entries.setdefault(job, {})[peer] = job_entry
 
-    def announce(self, job: str, part: Part | None) -> None:
-        """Announce that this peer trains a job or, if `part` is None, that it does not."""
+    def announce(self, job: str, job_entry: JobEntry | None) -> None:
+        """Announce that this peer trains a job or, if `job_entry` is None, that it does not."""
         own_jobs = self._notices.read_own(JOBS) or {}
         own_jobs.pop(job, None)
-        if part is not None:
-            own_jobs[job] = part
+        if job_entry is not None:
+            own_jobs[job] = job_entry
         self._notices.publish(JOBS, own_jobs or None)
 
 
@@ -102,9 +102,9 @@ class JobMembers:
     member trains this job.
     """
 
-    def __init__(self, table: Participants, parts: Callable[[], Parts]) -> None:
+    def __init__(self, table: Participants, job_entries: Callable[[], JobEntries]) -> None:
         self._table = table
-        self._parts = parts
+        self._job_entries = job_entries
 
     @property
     def version(self) -> int:
@@ -128,29 +128,34 @@ class JobMembers:
     @property
     def me(self) -> MemberEntry:
         """This peer's own entry."""
-        return _entry_in_job(self._table.me, self._parts())
+        return _entry_in_job(self._table.me, self._job_entries())
 
     def get(self, peer: str) -> MemberEntry | None:
         """Return a peer's entry as this job sees it; None if the peer is unknown."""
         entry = self._table.get(peer)
-        return None if entry is None else _entry_in_job(entry, self._parts())
+        return None if entry is None else _entry_in_job(entry, self._job_entries())
 
     def live(self) -> list[MemberEntry]:
         """Return the alive and suspect members."""
-        parts = self._parts()
-        return [_entry_in_job(entry, parts) for entry in self._table.live()]
+        job_entries = self._job_entries()
+        return [_entry_in_job(entry, job_entries) for entry in self._table.live()]
 
     def members(self) -> list[Member]:
         """Return all members with their states, including those that are not live."""
-        parts = self._parts()
-        return [Member(_entry_in_job(row.entry, parts), row.state) for row in self._table.members()]
+        job_entries = self._job_entries()
+        return [
+            Member(_entry_in_job(row.entry, job_entries), row.state)
+            for row in self._table.members()
+        ]
 
 
-def _entry_in_job(entry: MemberEntry, parts: Parts) -> MemberEntry:
+def _entry_in_job(entry: MemberEntry, job_entries: JobEntries) -> MemberEntry:
     """Return a member's entry with the learner flag, part and incarnation that it has in a job."""
-    part = parts.get(entry.peer_id)
-    if part is None:
+    job_entry = job_entries.get(entry.peer_id)
+    if job_entry is None:
         return msgspec.structs.replace(entry, learner=False, part=-1)
     # An incarnation rises when a member restarts. Raise it too when only this job restarts there.
-    incarnation = entry.incarnation + part.restarts
-    return msgspec.structs.replace(entry, learner=True, part=part.number, incarnation=incarnation)
+    incarnation = entry.incarnation + job_entry.restarts
+    return msgspec.structs.replace(
+        entry, learner=True, part=job_entry.number, incarnation=incarnation
+    )

@@ -45,7 +45,7 @@ Delta = Annotated[float, msgspec.Meta(ge=0, le=1)]
 ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 
 
-class Part(msgspec.Struct, frozen=True, kw_only=True):
+class Contributor(msgspec.Struct, frozen=True, kw_only=True):
     """One site's contribution to a model.
 
     - `name`: the site's name.
@@ -127,7 +127,7 @@ class Statement(msgspec.Struct, frozen=True, kw_only=True):
     epsilon: Epsilon | None = None
     delta: Delta = 0.0
     continues: ShortText = ""
-    inherited: Annotated[tuple[Part, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES)] = ()
+    inherited: Annotated[tuple[Contributor, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES)] = ()
     gaps: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=8)] = ()
     members: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=MAX_SIGNED_SITES + 1)] = ()
 
@@ -160,11 +160,11 @@ class Signed(msgspec.Struct, frozen=True):
         return msgspec.json.decode(self.text, type=Statement)
 
     @property
-    def part(self) -> Part:
+    def part(self) -> Contributor:
         """The member's own contribution, under its certified site name if it has such a name."""
         statement = self.read()
         site = site_of(self.chain)
-        return Part(
+        return Contributor(
             name=site or statement.name or short(self.peer),
             peer=self.peer,
             is_certified=bool(site),
@@ -202,7 +202,7 @@ class Provenance:
     signed: tuple[Signed, ...] = ()
 
     @property
-    def sites(self) -> list[Part]:
+    def sites(self) -> list[Contributor]:
         """The parts of the sites that took steps in this run itself, sorted by name. Inherited
         parts are not included.
         """
@@ -214,7 +214,7 @@ class Provenance:
         return added(part for signed in oldest_first if (part := signed.part).rounds)
 
     @property
-    def inherited(self) -> list[Part]:
+    def inherited(self) -> list[Contributor]:
         """The sites' parts in the runs that this run continues. If members report different parts
         for a site, the most complete part counts.
         """
@@ -231,7 +231,7 @@ class Provenance:
         return sorted({gap for signed in self.signed for gap in signed.read().gaps})
 
     @property
-    def parts(self) -> list[Part]:
+    def parts(self) -> list[Contributor]:
         """The parts of all sites in the model: `inherited` and `sites` added up."""
         return added([*self.inherited, *self.sites])
 
@@ -251,7 +251,7 @@ class Provenance:
         deltas = [statement.delta for statement in statements.values()] + [
             part.delta for part in self.parts
         ]
-        # By `Part.key`: the names of the sites whose statements list that inherited part.
+        # By `Contributor.key`: the names of the sites whose statements list that inherited part.
         reporters = defaultdict(set)
         for signed in self.signed:
             name = signed.part.name
@@ -287,15 +287,15 @@ class Provenance:
         }
 
 
-def added(parts: Iterable[Part]) -> list[Part]:
+def added(parts: Iterable[Contributor]) -> list[Contributor]:
     """Combine the parts of each site into one part. `parts` must be in the order of time.
 
     A combined part has the sum of the rounds, and the number of records of the last part.
     """
-    sites: dict[str, Part] = {}
+    sites: dict[str, Contributor] = {}
     for part in parts:
         # A site's first part is combined with an empty part, which changes nothing.
-        before = sites.get(part.key, Part(name="", peer="", has_ended=True))
+        before = sites.get(part.key, Contributor(name="", peer="", has_ended=True))
         rounds = min(before.rounds + part.rounds, 2**53 - 1)  # the limit of the type `Count`
         has_ended = before.has_ended and part.has_ended
         # δ is combined by the same rule as ε (`_epsilon`).
@@ -309,7 +309,7 @@ def added(parts: Iterable[Part]) -> list[Part]:
     return _by_name(sites.values())
 
 
-def _epsilon(before: Part, part: Part) -> float | None:
+def _epsilon(before: Contributor, part: Contributor) -> float | None:
     """Combine the ε of two parts of a site.
 
     A member's ε already includes its own earlier runs, so two parts of the same member give their
@@ -325,7 +325,7 @@ def _epsilon(before: Part, part: Part) -> float | None:
     return min(before.epsilon + part.epsilon, 2**35)
 
 
-def _by_name(parts: Iterable[Part]) -> list[Part]:
+def _by_name(parts: Iterable[Contributor]) -> list[Contributor]:
     return sorted(parts, key=lambda part: (part.name, part.peer))
 
 

@@ -239,7 +239,7 @@ class RunFinder:
     @property
     def _leader(self) -> str:
         """The leader's name, for messages."""
-        return self._local.progress.author or "the job's leader"
+        return self._local.progress.leader_name or "the job's leader"
 
     # The run.
 

@@ -30,7 +30,7 @@ SUMS_SINCE = 18  # the protocol version that added secure aggregation
 # How an approval came about: the owner approved or submitted the job, or was not asked.
 APPROVED = "approved"
 UNASKED = "unasked"
-SUMMED = "summed_with"  # in the store: `MemberApprovals.summed`, separated by spaces
+SUMMED = "summed_with"  # in the store: `MemberApprovals.last_sum_members`, separated by spaces
 # The approved members, and the approval's origin (APPROVED or UNASKED).
 Stored = tuple[frozenset[str], str]
 
@@ -81,10 +81,10 @@ class MemberApprovals:
         # The ids of the approved members; None while the approval is open.
         self.named: frozenset[str] | None = None
         # Members that do not count, because they do not train the job or are not among its sites.
-        self.aside = frozenset[str]()
+        self.not_training = frozenset[str]()
         self.origin = UNASKED
         # The group of this peer's last sum if its update repeats; otherwise empty.
-        self.summed = frozenset[str]()
+        self.last_sum_members = frozenset[str]()
 
     @property
     def current(self) -> ApprovedMembers:
@@ -92,7 +92,9 @@ class MemberApprovals:
         members."""
         members = self._present() if self.named is None else self.named
         # If this peer's update repeats, only the members of its last sum count.
-        return ApprovedMembers(self.summed or (members - self.aside), self._smallest)
+        return ApprovedMembers(
+            self.last_sum_members or (members - self.not_training), self._smallest
+        )
 
     @property
     def is_open(self) -> bool:
@@ -105,9 +107,9 @@ class MemberApprovals:
         """
         self._run = run
         self._smallest = smallest
-        self.aside = frozenset()
+        self.not_training = frozenset()
         self.named, self.origin = self.stored(run) or otherwise or (None, UNASKED)
-        self.summed = frozenset(self._store.get(SUMMED).split())
+        self.last_sum_members = frozenset(self._store.get(SUMMED).split())
 
     def stored(self, run: str) -> Stored | None:
         """The members of a run's approval and its origin; None if it has none yet."""
@@ -129,9 +131,9 @@ class MemberApprovals:
         """Store `group` as the group of the last sum. Call this before an update is masked. Raises
         StoreFailed.
         """
-        if (members := frozenset(group)) != self.summed:
+        if (members := frozenset(group)) != self.last_sum_members:
             self._store.put(last_sum_entry(members))
-            self.summed = members
+            self.last_sum_members = members
 
 
 def able_to_sum(group: Group) -> frozenset[str]:
@@ -144,7 +146,7 @@ def able_to_sum(group: Group) -> frozenset[str]:
 
 
 def last_sum_entry(members: Iterable[str]) -> dict[str, str]:
-    """Return the store's entry for `MemberApprovals.summed`."""
+    """Return the store's entry for `MemberApprovals.last_sum_members`."""
     return {SUMMED: " ".join(sorted(members))}
 
 

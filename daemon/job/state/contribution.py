@@ -29,7 +29,7 @@ from daemon.job.provenance.statements import (
     MANY,
     MAX_SIGNED_SITES,
     OLDER,
-    Part,
+    Contributor,
     Provenance,
     Signed,
 )
@@ -70,7 +70,7 @@ class Tally(msgspec.Struct, kw_only=True):
     epsilon: float | None = None
     # The run whose model this run continues, or ''.
     continues: str = ""
-    inherited: tuple[Part, ...] = ()
+    inherited: tuple[Contributor, ...] = ()
     gaps: tuple[str, ...] = ()
     # Whether another member has received this peer's trained model.
     is_shared: bool = False

@@ -327,7 +327,7 @@ class LocalPeer:
         model or the data.
         """
         progress = self.progress
-        is_leader = not progress.author  # the leader's name is '' if it is this peer
+        is_leader = not progress.leader_name  # the leader's name is '' if it is this peer
         what = revealed_by(note, self.overlay.my_id, is_leader=is_leader)
         if what is not None:
             self.sent.add(peer, progress.run, what, round=progress.position.round, size=size)

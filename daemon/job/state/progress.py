@@ -220,7 +220,7 @@ class Progress:
     """The state of one job at this peer. Accuracies are fractions, times are in seconds."""
 
     run: str = ""  # the name of the job's run
-    author: str = ""  # the leader's name, '' if this peer is the leader
+    leader_name: str = ""  # the leader's name, '' if this peer is the leader
     status: Status = field(default_factory=lambda: Status(State.IDLE))  # see `daemon.job.life`
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
@@ -289,10 +289,10 @@ class Progress:
             return False
         return not (health.is_harmed or health.worse or health.drops)
 
-    def begin_run(self, run: str, author: str = "") -> None:
+    def begin_run(self, run: str, leader_name: str = "") -> None:
         """Forget the last run, because another one begins."""
         self.run = run
-        self.author = author
+        self.leader_name = leader_name
         self.start = Start()
         self.model = LoadedModel()
         self.data = LoadedData()

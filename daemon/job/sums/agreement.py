@@ -5,7 +5,8 @@ An undisturbed round of the members A, B and C:
    (`choice`), and *proposes* it in its standing while it still trains.
 2. A finishes training, and sends a standing with its new public key (`Ready`). So do B and C.
 3. A sees that B and C are ready, have the same joint model and propose the same group. So A masks
-   its update (the effect `Mask`). B and C do the same by themselves, so A need not announce this.
+   its update (the effect `MaskForGroup`). B and C do the same by themselves, so A need not announce
+   this.
 4. The members exchange their shares, and then their slices (`transfers`).
 5. Each member adds the sum to its model, and sends a standing with the new joint model.
 
@@ -13,8 +14,8 @@ A group is a sorted tuple of ids. Notes name it by two digests. Its `ids_digest`
 ids. Its `sum_digest` also covers the members' keys and the joint model, so it identifies one sum.
 
 Rules kept here:
-- an update is masked at most once: after the event `Offered`, the effect `Mask` comes at most once.
-  If that sum fails, the learner has to train a new update;
+- an update is masked at most once: after the event `Offered`, the effect `MaskForGroup` comes at
+  most once. If that sum fails, the learner has to train a new update;
 - a peer masks only for a group that its own approval admits, with keys that it got directly.
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
 - this peer waits for members that train, fetch a later model or have a slow connection. It does not
@@ -40,7 +41,16 @@ from daemon.job.state.sum_notes import MAX_HEARD, GroupTerms, Joint, Ready, SumS
 from daemon.job.state.waiting import REPORT_S, SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.choice import best_group
-from daemon.job.sums.events import Awaited, Cause, Effect, Event, GiveUp, Mask, Send, Waiting
+from daemon.job.sums.events import (
+    Awaited,
+    Cause,
+    Effect,
+    Event,
+    GiveUp,
+    MaskForGroup,
+    Send,
+    Waiting,
+)
 from daemon.job.sums.members import Member
 from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
@@ -57,7 +67,7 @@ FOLLOW_S = 2 * SILENT_S
 class _Sum:
     """A sum for which this peer has masked."""
 
-    mask: Mask
+    mask: MaskForGroup
     began_s: float
     missing: set[str]  # the members whose slices have not arrived
     # The session number of each other member when the sum began; it changes with a restart.
@@ -498,9 +508,9 @@ class Agreement:
             return []
         return self._begin(mask)
 
-    def _admitted_mask(self, group: tuple[str, ...]) -> Mask | None:
-        """Return the `Mask` effect for a group, if all its members are ready and this peer's
-        approval admits it; otherwise None.
+    def _admitted_mask(self, group: tuple[str, ...]) -> MaskForGroup | None:
+        """Return the `MaskForGroup` effect for a group, if all its members are ready and this
+        peer's approval admits it; otherwise None.
         """
         if self._offered is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
@@ -521,9 +531,11 @@ class Agreement:
         # A sum of only zeros reveals nothing, so it needs no approval.
         if not_idle and not self._approved.admits(group, not_idle, repeats=self._update_repeats):
             return None
-        return Mask(_digest((self._run, self.joint, ready_by_member)), self.joint, ready_by_member)
+        return MaskForGroup(
+            _digest((self._run, self.joint, ready_by_member)), self.joint, ready_by_member
+        )
 
-    def _begin(self, mask: Mask) -> list[Effect]:
+    def _begin(self, mask: MaskForGroup) -> list[Effect]:
         """Open the sum for `mask`. At first, the slices of all other members are missing."""
         self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
@@ -555,7 +567,7 @@ class Agreement:
         # Step 1: find the group to report. It is that of the open sum, or else the proposed group.
         # No group is reported while members are still starting. `mask` is None until all keys are
         # known.
-        mask: Mask | None
+        mask: MaskForGroup | None
         if self._open_sum is not None:
             ids = tuple(self._open_sum.mask.members)
             mask = self._open_sum.mask

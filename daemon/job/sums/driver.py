@@ -2,8 +2,8 @@
 
 `exchange.SumExchange` runs each sum, and tells the agreement how far it is through `Driver.handle`:
 1. `Offered`: the learner has trained a new update.
-2. The agreement answers, at once or later, with the effect `Mask` (sum the update with this group)
-   or `GiveUp` (discard it).
+2. The agreement answers, at once or later, with the effect `MaskForGroup` (sum the update with this
+   group) or `GiveUp` (discard it).
 3. `Summed`: the learner has added the sum to its model.
 
 Rules kept here:
@@ -30,7 +30,7 @@ from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
-from daemon.job.sums.events import Event, GiveUp, Mask, Send
+from daemon.job.sums.events import Event, GiveUp, MaskForGroup, Send
 from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.protocol.sums import MAX_EXPONENT, MAX_WEIGHT, MIN_EXPONENT
@@ -56,7 +56,7 @@ class Driver:
             session=secrets.randbits(53),
             approved=self._approved,
         )
-        self.mask: Mask | None = None
+        self.mask: MaskForGroup | None = None
         self.given_up: GiveUp | None = None
         self.has_rounds = False  # whether this peer has a model, and will train it
         self._takes_part = False  # the value of the last `TakesPart` event
@@ -110,7 +110,7 @@ class Driver:
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
                 continue
-            if isinstance(effect, Mask):
+            if isinstance(effect, MaskForGroup):
                 self.mask = effect
                 self._is_summing = True
             else:
@@ -203,7 +203,7 @@ class Driver:
         """Return the Trio time at which each of these members' newest key has arrived."""
         return {peer: self._ready_at[peer] for peer in peers if peer in self._ready_at}
 
-    def still_summing(self, mask: Mask) -> list[str]:
+    def still_summing(self, mask: MaskForGroup) -> list[str]:
         """Return the members of a sum that are still heard, and have neither completed it nor given
         it up.
         """

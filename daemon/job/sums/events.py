@@ -44,8 +44,8 @@ class Offered:
     """The learner has trained a new update of the model `joint`, and has made a new key for masking
     it.
 
-    `ready` has that key and the update's weight. The effect `Mask` or `GiveUp` follows, at once or
-    later.
+    `ready` has that key and the update's weight. The effect `MaskForGroup` or `GiveUp` follows, at
+    once or later.
     """
 
     joint: Joint
@@ -166,7 +166,7 @@ class Send:
 
 
 @dataclass(frozen=True, slots=True)
-class Mask:
+class MaskForGroup:
     """Mask the offered update for a group, and exchange shares and slices with it.
 
     - `sum_digest`: a digest of the group and its keys, which no other sum has.
@@ -210,7 +210,7 @@ class GiveUp:
     was_masked: bool = False
 
 
-Effect = Send | Mask | GiveUp
+Effect = Send | MaskForGroup | GiveUp
 
 
 # What the agreement says when it is asked.

@@ -30,7 +30,7 @@ from daemon.job.state.messages import Note
 from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.sums import events
 from daemon.job.sums.driver import Driver
-from daemon.job.sums.events import Cause, Mask, Waiting
+from daemon.job.sums.events import Cause, MaskForGroup, Waiting
 from daemon.job.sums.reporting import SumReporter
 from daemon.job.sums.transfers import SHARE, SLICE, Incoming, Served, all_reduce
 from daemon.storage.store import StoreFailed
@@ -85,7 +85,7 @@ class SumExchange:
         self._served = Served()
         self._models = self._new_outbox()
         self._has_model = False  # true after the first `take_up_model`
-        self._last_mask: Mask | None = None  # the last complete sum
+        self._last_mask: MaskForGroup | None = None  # the last complete sum
         self._delay_s = 0.0  # the pause after the next sum in which this peer finds a problem
         self._next_state_at = 0.0  # the earliest time at which this peer's state is sent again
         self.epoch = 0  # a digest of the last group
@@ -300,7 +300,7 @@ class SumExchange:
         opened, _ = await self._call(opening, commands.SumOpened, incoming.take(SLICE))
         return opened.problem
 
-    def _close_approval(self, mask: Mask, *, repeats: bool) -> str:
+    def _close_approval(self, mask: MaskForGroup, *, repeats: bool) -> str:
         """Check a group against this peer's approval, and store the approval before the first mask.
         Returns why this peer may not mask, or ''.
         """

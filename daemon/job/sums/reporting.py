@@ -15,7 +15,7 @@ from daemon.job.life import Activity, State
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.progress import Sums
 from daemon.job.state.status_keeper import Scope
-from daemon.job.sums.events import GiveUp, Mask, Waiting
+from daemon.job.sums.events import GiveUp, MaskForGroup, Waiting
 
 # The store's key for a list: the run, how many of its rounds were discarded, and why the last was.
 STORED = "discarded"
@@ -38,7 +38,7 @@ class SumReporter:
         self._shown_at = 0.0
         self.idle_s = 0.0  # how much of the last wait this peer spent without a group
 
-    def on_summed(self, mask: Mask, slow: tuple[str, ...]) -> None:
+    def on_summed(self, mask: MaskForGroup, slow: tuple[str, ...]) -> None:
         """Record a complete sum. `slow` lists the members whose connections were slow."""
         # The status shows how many of the updates that count come from approved members.
         counting = [peer for peer, ready in mask.members.items() if ready.counts]

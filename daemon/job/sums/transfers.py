@@ -5,9 +5,9 @@ share) from B and from C, and adds both to its own first third; the result is A'
 same with the second thirds, and C with the last. Then each fetches the two other slices, and has
 the whole sum. A share and a slice have the same size.
 
-The argument `mask` is the agreement's effect `Mask`. It has the group's members with their keys,
-sorted by id, and their digest. `daemon.averaging` uses this module too, so it knows nothing about
-models.
+The argument `mask` is the agreement's effect `MaskForGroup`. It has the group's members with their
+keys, sorted by id, and their digest. `daemon.averaging` uses this module too, so it knows nothing
+about models.
 
 Rules kept here:
 - each update has a new public key, and a request names the requester's key. A key is in one sum at
@@ -35,7 +35,7 @@ from daemon.job.exchange.inbox import Unfit
 from daemon.job.state.local_peer import LocalPeer
 from daemon.job.state.trust import SIZE
 from daemon.job.state.waiting import max_duration_s
-from daemon.job.sums.events import Arrived, Awaited, Event, Failed, Mask, Waiting
+from daemon.job.sums.events import Arrived, Awaited, Event, Failed, MaskForGroup, Waiting
 from learner.protocol.channel import Buffer
 from learner.protocol.shared_memory import Payload
 from overlay.identity.ids import short
@@ -67,7 +67,7 @@ class Served:
         self._complete: dict[tuple[str, str], Blob] = {}
         self._added = trio.lowlevel.ParkingLot()  # the requests that wait for a blob to exist
 
-    def put_shares(self, mask: Mask, shares: Buffer) -> None:
+    def put_shares(self, mask: MaskForGroup, shares: Buffer) -> None:
         """Serve this peer's shares without copying them. There is one for each member, in the
         order of their ids."""
         view = memoryview(shares)
@@ -75,7 +75,7 @@ class Served:
         for index, peer in enumerate(mask.members):
             self._put(mask, SHARE, peer, view[index * size : (index + 1) * size])
 
-    def put_slice(self, mask: Mask, own: Buffer) -> None:
+    def put_slice(self, mask: MaskForGroup, own: Buffer) -> None:
         """Serve this peer's slice of the sum to all members."""
         for peer in mask.members:
             self._put(mask, SLICE, peer, own)
@@ -108,7 +108,7 @@ class Served:
             await self._added.park()
         return blob
 
-    def _put(self, mask: Mask, kind: str, peer: str, data: Buffer) -> None:
+    def _put(self, mask: MaskForGroup, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
         # The blob's version is the round of the sum: one after the last completed round. Its field
         # `layout` carries the digest of the group, so that the receiver can check which sum it
@@ -168,7 +168,7 @@ class Incoming:
         self._sizes = sizes
         self._wake = wake
         self.received_bytes = 0  # this count is complete only after `close`
-        self._mask: Mask | None = None  # the agreed group; None until `on_group`
+        self._mask: MaskForGroup | None = None  # the agreed group; None until `on_group`
         # By kind, and then by member.
         self._pieces: dict[str, dict[str, Piece]] = {SHARE: {}, SLICE: {}}
 
@@ -180,7 +180,7 @@ class Incoming:
                     pieces[peer] = Piece()
                     self._nursery.start_soon(self._fetch, peer, kind, pieces[peer])
 
-    def on_group(self, mask: Mask) -> None:
+    def on_group(self, mask: MaskForGroup) -> None:
         """Set the agreed group, and check the blobs that have arrived before."""
         self._mask = mask
         # Cancel the requests to members that did not get into the group, and ask the new members.
@@ -321,7 +321,7 @@ class Incoming:
 
 
 async def all_reduce(
-    mask: Mask,
+    mask: MaskForGroup,
     shares: Buffer,
     served: Served,
     incoming: Incoming,

@@ -11,10 +11,10 @@ from daemon.job.posting.notice_forms import REMOVE
 from learner.job.settings import Job, Model, Partition, Training
 
 FIRST = Job(
-    name="first", model=Model("linear"), partition=Partition(parts=4),
+    name="first", model=Model("linear"), partition=Partition(job_entries=4),
     training=Training(rounds=100_000, local_steps=1),
 )  # fmt: skip
-SECOND = dataclasses.replace(FIRST, name="second", seed=2, partition=Partition(parts=3))
+SECOND = dataclasses.replace(FIRST, name="second", seed=2, partition=Partition(job_entries=3))
 
 TURN_S = 20.0
 

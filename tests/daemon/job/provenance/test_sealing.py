@@ -9,7 +9,14 @@ import torch
 
 from cli.gossipctl import main
 from daemon.job.provenance.sealing import FORMAT, NotVerified, seal, verify
-from daemon.job.provenance.statements import NOTICE, TOPIC, Part, Provenance, Signed, Statement
+from daemon.job.provenance.statements import (
+    NOTICE,
+    TOPIC,
+    Contributor,
+    Provenance,
+    Signed,
+    Statement,
+)
 from learner.model import checkpoint
 from overlay.membership.signatures import MemberSigner, NoSigner
 from tests.overlay.authorities import Authority
@@ -43,7 +50,7 @@ def signed(signer, *, peer="", run=RUN, **said):
 
 @pytest.fixture
 def provenance(signers, model):
-    final, gone = checkpoint.sha256(model), Part(name="c", peer="c", records=9, rounds=2)
+    final, gone = checkpoint.sha256(model), Contributor(name="c", peer="c", records=9, rounds=2)
     statements = (
         signed(signers[0], name="a", records=40, is_exact=True, rounds=3, model_sha256=final),
         signed(

@@ -2,7 +2,7 @@
 
 import pytest
 
-from daemon.job.posting.participation import JOBS, Part
+from daemon.job.posting.participation import JOBS, JobEntry
 from daemon.job.state import topics
 from daemon.job.state.notice_values import ABSTAINS, MERGING, FinalHashes, Program, ReadyFlags
 from daemon.job.training.defaults import DEFAULTS, Choice
@@ -34,7 +34,7 @@ NO_CHOICE = (
         (topics.READY, ReadyFlags(True, True, True), "ready members begun"),
         (topics.SITES, {"Zürich": 0, "Bern": 9}, '{"Bern": 9, "Zürich": 0}'),
         (topics.PROGRAM, Program("0.3.0", 7), "0.3.0 7"),
-        (JOBS, {"b": Part(), "a": Part(2, 1)}, '{"a": [2, 1], "b": [-1, 0]}'),
+        (JOBS, {"b": JobEntry(), "a": JobEntry(2, 1)}, '{"a": [2, 1], "b": [-1, 0]}'),
         (DEFAULTS, Choice(), NO_CHOICE),
     ],
 )

@@ -11,7 +11,7 @@ from daemon.job.state.sum_notes import GroupTerms, Joint, Ready, SumState
 from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import FOLLOW_S, Agreement
-from daemon.job.sums.events import Awaited, Cause, GiveUp, Mask
+from daemon.job.sums.events import Awaited, Cause, GiveUp, MaskForGroup
 from daemon.job.sums.sitting_out import FORGIVEN_AFTER, MAX_ROUNDS, SittingOut
 from overlay.wire.codec import WireError
 from tests.daemon.job.sums.world import FIRST, LEG_S, WORK_S, World
@@ -294,7 +294,7 @@ def masked_machine():
     (told,) = machine.handle(events.Offered(FIRST, ready("a")), 0.0)
     tell(machine, "b", ids_digest=told.note.ids_digest)
     mask = tell(machine, "c", ids_digest=told.note.ids_digest)[-1]
-    assert isinstance(mask, Mask)
+    assert isinstance(mask, MaskForGroup)
     return machine, told.note.ids_digest, mask.sum_digest
 
 
@@ -304,14 +304,14 @@ def test_a_peer_does_not_follow_others_into_a_group_that_its_approval_refuses():
     effects = machine.handle(events.Offered(FIRST, ready("a")), 0.0)
     for name in "bc":
         effects += tell(machine, name, ids_digest=members, sum_digest=group, has_masked=True)
-    assert not any(isinstance(effect, Mask) for effect in effects)
+    assert not any(isinstance(effect, MaskForGroup) for effect in effects)
 
 
 def test_after_a_failure_the_notes_from_before_it_are_not_enough():
     machine, _, _ = masked_machine()
     assert machine.handle(events.Failed(), 1.0)[0] == GiveUp(Cause.INVALID, (), was_masked=True)
     effects = machine.handle(events.Offered(FIRST, ready("A")), 2.0)
-    assert not any(isinstance(effect, Mask) for effect in effects)
+    assert not any(isinstance(effect, MaskForGroup) for effect in effects)
 
 
 def test_a_member_that_reports_but_never_masks_is_given_up():
@@ -364,7 +364,9 @@ def test_damaged_notes_are_refused_or_do_no_harm():
                 continue
             accepted += 1
             effects = machine.handle(events.Received(draw.choice("bc"), note), 0.0)
-            masks += [tuple(effect.members) for effect in effects if isinstance(effect, Mask)]
+            masks += [
+                tuple(effect.members) for effect in effects if isinstance(effect, MaskForGroup)
+            ]
             assert machine.waiting().awaited.keys() <= {"b", "c"}
         assert masks in ([], [NAMES])
     assert 300 < accepted < 1200

@@ -12,7 +12,7 @@ from daemon.job.state.sum_notes import Joint, Ready
 from daemon.job.state.waiting import STALL_S
 from daemon.job.sums import events
 from daemon.job.sums.agreement import Agreement
-from daemon.job.sums.events import GiveUp, Mask, Send
+from daemon.job.sums.events import GiveUp, MaskForGroup, Send
 
 WORK_S, LEG_S = 4.0, 0.05
 FIRST = Joint(0, 0, "first")
@@ -91,7 +91,7 @@ class Peer:
         if self.wake_at is None or machine.wake_at < self.wake_at:
             self._set_timer()
         for effect in effects:
-            if isinstance(effect, Mask):
+            if isinstance(effect, MaskForGroup):
                 self._mask(effect)
             elif isinstance(effect, GiveUp):
                 self._give_up(effect)
