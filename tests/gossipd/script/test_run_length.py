@@ -51,7 +51,7 @@ class Daemon:
         )
 
     def planned(self, monkeypatch, steps):
-        self.fitter(monkeypatch, steps=steps).plan("no optimizer")
+        self.fitter(monkeypatch, steps=steps).fit_current("no optimizer")
         return self.submitted and (self.submitted["rounds"], self.submitted["local_steps"])
 
 
@@ -90,11 +90,11 @@ def test_a_refusal_is_told(monkeypatch, capsys):
 def test_a_script_describes_itself_once_for_each_run_that_names_no_algorithm(monkeypatch):
     daemon = Daemon()
     fitter = daemon.fitter(monkeypatch)
-    fitter.plan("no optimizer")
+    fitter.fit_current("no optimizer")
     assert not daemon.submissions
     for run in ("3-next", "3-next", "4-last"):
         daemon.answers["job.show"] |= {"run": run, "chosen_keys": ["name", "weighting"]}
-        fitter.plan("no optimizer")
+        fitter.fit_current("no optimizer")
     facts = [(params["uncorrected"], params["has_samples"]) for params in daemon.submissions]
     assert facts == [("no optimizer", True)] * 2
 

@@ -12,14 +12,7 @@ from daemon.job.state.waiting import SILENT_S
 from daemon.job.sums.transfers import SHARE, SLICE, stream_of
 from learner.job.settings import Algorithm, Gossip, Partition, Privacy
 from learner.protocol.messages import Mix, RunLocal, Snapshot, SnapshotTaken
-from learner.protocol.sums import (
-    AddShares,
-    DescribeJoint,
-    MaskForGroup,
-    OfferSum,
-    OpenSum,
-    slice_bytes,
-)
+from learner.protocol.sums import AddShares, DescribeJoint, Mask, OfferSum, OpenSum, slice_bytes
 from overlay.transfer.data_link import Blob, FetchFailed
 from tests.daemon.test_session import linked, training
 from tests.daemon.test_slow_lines import Lines, rows_of
@@ -77,7 +70,7 @@ def on_command(peer, kind, number, action):
 
 
 def sums_of(peer):
-    return [command for command in peer.learner.commands if isinstance(command, MaskForGroup)]
+    return [command for command in peer.learner.commands if isinstance(command, Mask)]
 
 
 async def test_all_members_have_the_same_bits_after_each_round_and_true_metrics(peers, job):
@@ -135,9 +128,7 @@ async def test_whole_batches_give_the_result_of_unmasked_averaging(peers, job, w
     assert (max(weights) > min(weights) + 0.05) == (weighting == "samples")
 
 
-@pytest.mark.parametrize(
-    "step", [RunLocal, OfferSum, MaskForGroup, AddShares, OpenSum, Mix, DescribeJoint]
-)
+@pytest.mark.parametrize("step", [RunLocal, OfferSum, Mask, AddShares, OpenSum, Mix, DescribeJoint])
 async def test_a_learner_that_dies_costs_the_others_one_round_at_most(peers, job, step):
     async with peers() as start:
         four = await begin(start, "abcd", job)
@@ -153,7 +144,7 @@ async def test_a_learner_that_dies_costs_the_others_one_round_at_most(peers, job
         for peer in others:
             assert [row["round"] for row in rows_of(peer)] == ALL_ROUNDS
             assert peer.progress.sums.discarded == len(peer.saw("sum.failed")) <= 1
-            assert peer.progress.sums.discarded or step not in (MaskForGroup, AddShares)
+            assert peer.progress.sums.discarded or step not in (Mask, AddShares)
             keys = [t.key for one in sums_of(peer) for t in one.group if t.member == peer.id]
             assert len(set(keys)) == len(keys)
         if step is AddShares:
@@ -193,7 +184,7 @@ async def test_a_pause_in_the_middle_of_a_sum_takes_effect_after_it(peers, job):
             d.job.pause(True)
             await trio.sleep(0.5)
 
-        on_command(d, MaskForGroup, 3, pause)
+        on_command(d, Mask, 3, pause)
         await finish(others)
         assert (d.progress.state, d.progress.position.round) == ("paused", 3)
         assert [row["mixed"] for row in rows_of(others[0])][2:] == [3, 2, 2, 2]
