@@ -1,24 +1,21 @@
 """The inner parts of a training script's `Peer`. Their counterpart is `learner.script`.
 
-Terms of this package:
-- the *learner* is the daemon's process that mixes the script's weights with those of other peers;
-- a *turn* is the script's local training in one round;
-- a *snapshot* copies the script's weights to memory that it shares with the learner;
-- the *lag* is the steps that the script takes while its weights are being mixed;
-- the *guard* discards steps that have made the model worse.
+Start reading at `turns.turn_state` and `turns.handover`. The subjects are:
+- `runs`: finds or submits the script's run, with its config;
+- `protocol`, `transport`: the messages and the memory that the script and its learner share;
+- `turns`: leads the script through its turns;
+- `model`: the model as one flat vector, and what must be equal in it at all peers;
+- `subclasses`: reads and writes subclasses of Tensor, such as quantized weights;
+- `hooks`: hooks into the optimizers' steps;
+- `optimization`: changes the optimizers' state and learning rates;
+- `correction`: the script's side of `scaffold`;
+- `guard`: discards steps that have wrecked the model;
+- `metrics`: losses and evaluations;
+- `processes`: torch.distributed, preemption and the exit;
+- `laboratory`: a script as a simulated peer;
+- `terminal`: messages for the owner.
 
-Start with `turn_state` and `handover`. The modules by subject:
-- the connection to the learner: `protocol`, `handshake`, `connecting`, `connection`, `segments`,
-  `requests`;
-- a turn: `turn_state`, `turns`, `local_steps`, `step_counter`, `by_clock`, `handover`;
-- a model as one vector: `weights`, `tensors`, `arrays`, `declarations`, `unfreezing`, `unshared`,
-  `subclasses`, `buckets`, `late_edits`;
-- what must be equal at all peers: `agreement`, `frozen`, `meaning`;
-- the script's optimizers: `optimizers`, `slow_weights`, `momentum`, `private_steps`;
-- `scaffold`: `correction`, `lookahead`, `correctable`;
-- hooks into PyTorch: `step_hooks`, `gradient_hooks`, `later_steps`, `compiler`;
-- its losses and metrics: `losses`, `evaluations`, `record_count`, `comparison`;
-- the guard against bad updates: `outliers`, `signals`, `gradient_norms`, `evidence`,
-  `evidence_without_loss`, `recovery`, `optimizer_state`, `running_statistics`;
-- its processes and its job: `ranks`, `process_peers`, `preemption`, `plan`.
+An *attachment* is one connection to the learner, with its segments. After a turn, a *snapshot*
+copies the script's weights there, as one flat float32 *vector*. With torch.distributed, a script
+has several processes (`Ranks`). Only the *first process*, rank 0, is connected and has the vector.
 """

@@ -1,14 +1,8 @@
 """Defines the protocol between a training script and its learner.
 
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. A *segment* is a block of memory that both
-share. The *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`).
-
-Script and learner use a local socket, with one JSON object per line. The key `kind` names the
-message. On Windows, a message that passes file descriptors lists them in `handles`
-(`gossipd.system.channels`).
-
-Tensors are in shared memory (`gossipd.script.transport.segments`).
+They use a local socket, with one JSON object per line. The key `kind` names the message. On
+Windows, a message that passes file descriptors lists them in `handles` (`gossipd.system.channels`).
+Tensors are in segments (`gossipd.script.transport.segments`).
 
 Messages from the script:
 - hello: see `gossipd.script.transport.handshake`;
@@ -16,8 +10,8 @@ Messages from the script:
 - ready: the initial weights are in the segment `model`;
 - step: a report of progress. `steps` is the number of steps of the turn that are done;
 - done: the turn is over. Its fields are listed below;
-- left: a script of several processes sends this in place of the next `done`, if it ends while it
-  trains during an exchange. It has the field `ends`;
+- left: a script of several processes sends this in place of the next `done`, if it ends during an
+  overlap. It has the field `ends`;
 - written: the answer to `write`. `gradient` is true if the mean gradient was written too;
 - undone: the answer to `undo`;
 - figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
@@ -91,9 +85,7 @@ class Refused(Exception):
 
 
 class RunRefused(Refused):
-    """A script may not continue the run (one training of a job) that it has named, so the script's
-    model stays incomplete.
-    """
+    """A script may not continue the run that it has named, so its model stays incomplete."""
 
 
 class WrongFlag(Refused, SystemExit):

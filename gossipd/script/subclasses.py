@@ -1,9 +1,9 @@
-"""Read and write weights that are subclasses of Tensor, such as torchao's quantized ones.
+"""Reads and writes weights that are subclasses of Tensor, such as torchao's quantized ones.
 
 A *wrapper* is a subclass that looks like a float tensor, but keeps its values in other tensors. It
-supports only the operations that its library needs. So gossipd, which averages a script's weights,
-computes with a *plain* copy (an ordinary `torch.Tensor`), one tensor at a time, and writes the
-result back with `copy_`. For a DTensor, pass these functions a local shard or the gathered tensor.
+supports only the operations that its library needs. So gossipd computes with a plain copy, one
+tensor at a time, and writes the result back with `copy_`. For a DTensor, pass these functions a
+local shard or the gathered tensor.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""Decide whether `scaffold` can correct a script's gradients
-(`gossipd.script.correction.gradients`).
+"""Decides whether `scaffold` can correct a script's gradients.
 
-SCAFFOLD is an algorithm for non-IID data that adds a correction to each gradient. It needs an
-optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). A script reports the
-result of this check when it attaches to its daemon.
+That needs an optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). The script
+reports the result when it attaches.
 """
 
 from __future__ import annotations
@@ -20,12 +18,11 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 # The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
-# (docs/measurements/speed.md): in the daemon's learner process, and in the memory that the learner
-# shares with the script.
+# (docs/measurements/speed.md): in the learner, and in the segments.
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and during one
-# step for a shift of the weights (`gossipd.script.correction.lookahead`) and a copy of the weights.
+# step for the lookahead and a copy of the weights.
 # A single process on the CPU needs these bytes only if the job overlaps the exchange with training.
 # That is not known yet, and the limits below leave room for it.
 SCRIPT_BYTES = 12
@@ -65,18 +62,16 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
     """
     import torch
 
-    # Add up the extra bytes by device. The daemon's learner (the process that averages) and the
-    # shared memory are always on the CPU.
+    # Add up the extra bytes by device. The learner's and the segments' are always on the CPU.
     values = sum(weight.numel() for weight in parameters)
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
-    # The script's own bytes are on each weight's device. `local_part` is this process's shard of a
-    # weight. A single process on the CPU is not counted; see SCRIPT_BYTES.
+    # The script's own bytes are on each weight's device. A single process on the CPU is not
+    # counted; see SCRIPT_BYTES.
     for weight in map(local_part, parameters):
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")
         needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
-    # Compare each device's need with its total and its free memory.
     for device, size in needed.items():
         if size <= _granted_bytes.get(device, 0):
             continue

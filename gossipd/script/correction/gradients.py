@@ -1,29 +1,14 @@
-"""Does a script's part of the algorithm SCAFFOLD: adds up its gradients, and adds a correction to
-them that counters the drift between peers with non-IID data.
+"""Adds up a script's gradients, and adds the correction of `scaffold` to them.
 
-Terms:
-- a *turn* is the script's local training in one round. At its end, a *snapshot* copies the weights
-  to memory that is shared with the *learner*, the daemon's process that mixes them;
-- with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
-- a *bucket* holds several tensors in one flat tensor (`gossipd.script.model.buckets`);
-- `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
-  tensor: `local_part` returns that shard, and `own_parts` cuts it out of the whole tensor.
-
-With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
-et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
-peers, minus this peer's own mean gradient. To measure this peer's own mean gradient, this module
-keeps the *sum* of the script's gradients, and hands their mean to the learner after each turn.
-
-The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
-gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
-
-gossipd's SCAFFOLD also has a momentum over rounds: a running average of the mixed model's changes.
-Like Nesterov's method, each turn first shifts the weights along it. The learner sends this shift,
-the *lookahead*, together with the correction, and `gossipd.script.correction.lookahead` applies it.
+SCAFFOLD (Karimireddy et al., ICML 2020) corrects each gradient by an estimate of the mean gradient
+of all peers, minus this peer's own mean gradient. To measure the latter, this module keeps the sum
+of the script's gradients, and hands their mean to the learner after each turn. The learner answers
+with the next correction and lookahead (`learner.algorithms.scaffold`). The correction is added in
+the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
 The sums are stored in one of two ways:
 - *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
-  possible for a single process on the CPU without a delay. Between `write_mean` and the next
+  possible for a single process on the CPU without overlap. Between `write_mean` and the next
   `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
 - otherwise each process has its own shard of the sum in float32, and of the correction in bfloat16.
 
@@ -32,12 +17,12 @@ Rules kept here:
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
 - a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
-  nothing added (see also `gossipd.script.correction.lookahead`);
+  nothing added;
 - the lookahead is added to the weights within a turn's first step. So code that runs after each
   step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
-- a sum runs from one snapshot to the next. So steps during a lag count towards the next turn. They
-  keep the old correction, and get no lookahead.
+- a sum runs from one snapshot to the next. So the steps of an overlap count towards the next turn.
+  They keep the old correction, and get no lookahead.
 """
 
 from __future__ import annotations
@@ -149,7 +134,7 @@ class GradientCorrection:
         if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
-        # Own sums were cleared by `write_mean`, and have since added up the steps of the lag.
+        # Own sums were cleared by `write_mean`, and have since added up the steps of the overlap.
         has_sums_of_overlap = self._is_mean_written and not self._is_in_place
         if not has_sums_of_overlap:
             self._clear_sums()
@@ -223,7 +208,6 @@ class GradientCorrection:
             return
         if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
             return
-        # `sign` is −1 for a parameter that the optimizer maximizes, and otherwise 1.
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
             return
@@ -232,7 +216,7 @@ class GradientCorrection:
         # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
-        # Group the dense gradients by sign and dtype, so that each group can be one flat tensor.
+        # Dense gradients of the same sign and dtype can be one flat tensor.
         by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
@@ -377,7 +361,7 @@ class GradientCorrection:
 
         self._zero_stale_sums()
         self._groups = []
-        # All groups of one dtype share a workspace, because they are corrected one after the other.
+        # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
         pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
@@ -413,7 +397,7 @@ class GradientCorrection:
             self._use_corrections(corrections)
 
     def _load(self, shared: memoryview | None, weights: Sequence[Tensor]) -> None:
-        """Take this process's parts of the correction and the lookahead."""
+        """Take this process's shards of the correction and the lookahead."""
         import torch
 
         # `shared` is [correction of each weight, then lookahead of each weight].
@@ -429,16 +413,15 @@ class GradientCorrection:
             slot.lookahead = shard
 
     def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
-        """Store each slot's correction in its group's flat tensor. This empties `corrections`."""
+        """Store each slot's correction in its bucket's flat tensor. This empties `corrections`."""
         import torch
 
         for group in self._groups:
             flat = group.bucket.gather(
                 [corrections.pop(slot) for slot in group.slots], torch.bfloat16
             )
-            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be a lag,
-            # because the learner writes the next correction there while the script still takes
-            # steps.
+            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be an
+            # overlap, during which the learner writes the next correction there.
             group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
     def _divide_into(self, out: memoryview | None) -> None:

@@ -1,19 +1,13 @@
-"""Adds the lookahead of the algorithm SCAFFOLD to the weights before an optimizer step.
+"""Adds the lookahead of `scaffold` to the weights, before a turn's first optimizer step.
 
-The *lookahead* is a shift of the weights by the outer momentum, which is the momentum of the
-model's changes from round to round. `gossipd.script.correction.gradients` applies the lookahead
-once in each round. It must not move values that the script keeps fixed, such as pruned weights. So
-it is masked before the step, and partly taken back afterwards. A *bucket* holds several weights in
-one flat tensor, and a *piece* is a slice of it that fits the CPU's cache
-(`gossipd.script.model.buckets`).
-
-Rules kept here:
+As in Nesterov's method, the lookahead shifts the weights along the outer momentum, which is a
+running average of the mixed model's changes. It must not move values that the script keeps fixed,
+such as pruned weights. Hence the rules:
 - a value whose gradient is zero gets no lookahead. Neither does a value that is exactly zero: it
   may be pruned, and weight decay would hide that it is fixed;
 - the lookahead is taken back from a value that the optimizer then leaves unchanged, for example
-  with a learning rate of zero, or with a mask within its step;
-- taking back needs the earlier weights. They are copied only if they differ from the model in the
-  memory that the script shares with its daemon.
+  with a learning rate of zero, or with a mask within its step. That needs the earlier weights,
+  which are copied only if they differ from the model in shared memory.
 
 Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
 """
@@ -88,7 +82,6 @@ class Lookahead:
         columns = zip(pieces(flat), shifts, pieces(gradient), strict=True)
         for index, (values, shift, piece_gradient) in enumerate(columns):
             masked = _Piece(values, shift, piece_gradient).masked()
-            # Copy the piece only if the shared memory does not have the same weights.
             if lasting_pieces and _are_equal(values, lasting_pieces[index].before):
                 self._pieces.append(lasting_pieces[index])
             else:

@@ -38,7 +38,7 @@ class ScaledRates:
     """The learning rates and momenta that are scaled for the running step."""
 
     def __init__(self) -> None:
-        # Each entry has a group, a key, and its own and scaled value.
+        # Each entry has a parameter group, a key, and its own and scaled value.
         self._numbers: list[tuple[dict[str, Any], str, float, float]] = []
         self._tensors: dict[Any, Any] = {}  # a copy of each rate that is a tensor
 
@@ -52,7 +52,7 @@ class ScaledRates:
             if not hasattr(rate, "mul_"):
                 slowdown = self._lower_momentum(group, factor) if _is_sgd(optimizer) else 1.0
                 self._set(group, "lr", rate * factor / slowdown)
-            elif rate not in self._tensors:  # groups may share one tensor
+            elif rate not in self._tensors:  # parameter groups may share one tensor
                 # In place, because a compiled step may depend on the tensor's address. A new
                 # momentum would compile it again.
                 self._tensors[rate] = rate.detach().clone()

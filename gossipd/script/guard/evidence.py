@@ -1,17 +1,13 @@
-"""Decides from a training script's losses whether its steps have made the model worse.
-
-This is the logic of the *guard*, which then returns to the last good model
-(`gossipd.script.guard.outliers`). A *turn* is the script's local training in one round. A *jump* is
-a loss far above the recent losses. The *suspected* model is the current model, after the jump.
+"""Decides from a script's losses whether its steps have made the model worse.
 
 Theory of operation. A jump in the loss does not prove harm. A bad record, a rare reward, a change
-of data and a restart of the learning rate all cause a jump. An *inquiry* tells these causes apart:
+of data and a restart of the learning rate all cause a jump. An inquiry tells these causes apart:
 
 1. Watch: training goes on for a few steps. If the loss is as before, the jump has done no harm.
-2. Compare: the script takes a step from the last good model. If the good model is no better on the
-new batches, the data have changed. If one step makes it as bad, the learning rate is the cause.
+2. Compare: the script takes a step from the good model. If the good model is no better on the new
+   batches, the data have changed. If one step makes it as bad, the learning rate is the cause.
 3. Confirm: the suspected model gets one more batch, because the batches of stage 1 may have been
-hard. If the suspected model is still worse, that is evidence of harm.
+   hard. If the suspected model is still worse, that is evidence of harm.
 
 Rules kept here:
 - this module has no tensors and no I/O. It takes losses, and computes the inquiry's next stage;
@@ -22,8 +18,8 @@ Rules kept here:
 - a hard example or a rare class may multiply a converged loss, and still has to be learnt. So a
   higher loss counts only if that loss, or the jump, is large even for an untrained model;
 - a class weight makes the jump of a rare class large, and discarding every such batch would ruin
-  the run's result. So if a jump *recurs* and a class weight can explain it, the jump is ignored,
-  and only the later losses count.
+  the run's result. So if a jump recurs and a class weight can explain it, the jump is ignored, and
+  only the later losses count.
 """
 
 from __future__ import annotations
@@ -46,7 +42,7 @@ MIN_SCALE = 1.0
 # The largest loss or gradient norm that a class weight explains. A guess: a balanced class that is
 # in one of n batches causes a few times n. A larger value lets more bad records pass.
 MAX_WEIGHTED = 1000.0
-# An update of this share of the weights' norm can ruin a model.
+# An update of this fraction of the weights' norm can ruin a model.
 GROSS_CHANGE = 0.1
 # Enough to know the noise of a loss, and too few to remember the beginning of a run for long.
 RECENT_STEPS = 20
@@ -67,11 +63,9 @@ class Stage(enum.Enum):
     GOOD = enum.auto()  # stage 2: needs the last good model's loss
     GOOD_AFTER_STEP = enum.auto()  # stage 2: needs the last good model's loss after one step
     CONFIRM = enum.auto()  # stage 3: needs the suspected model's loss once more
-    # Ended: the steps have done no harm.
-    KEEP = enum.auto()
-    # Ended: the steps have made the model worse.
-    WORSE = enum.auto()
-    UNKNOWN = enum.auto()  # Ended without a decision, because no further step is possible.
+    KEEP = enum.auto()  # ended: the steps have done no harm
+    WORSE = enum.auto()  # ended: the steps have made the model worse
+    UNKNOWN = enum.auto()  # ended without a decision, because no further step is possible
 
 
 class LossHistory:
@@ -293,8 +287,7 @@ class Inquiry:
         is_jump_moderate = (self.jump or 0.0) <= JUMP * MIN_SCALE
         if loss <= MIN_SCALE and (self._is_recurring or is_jump_moderate):
             return False
-        # If a good loss was 0 or negative, the loss may not measure an error. Then a higher loss
-        # counts only if its size is far from the jump's.
+        # If a good loss was 0 or negative, the loss may not measure an error.
         are_positive = all(earlier > 0 for earlier in self._earlier_losses + self._good_losses)
         return loss > self._limit() and (are_positive or self._is_far_from_jump(loss))
 

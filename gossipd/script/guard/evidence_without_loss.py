@@ -1,33 +1,21 @@
-"""Decide without losses whether a script's steps have made the model worse.
-
-This is the logic of the *guard* for scripts that report no loss (`gossipd.script.guard.outliers`).
-A *turn* is the script's local training in one round. An *inquiry* watches a few more steps after a
-suspicious one, and compares them with steps of the last good model.
+"""Decides whether a script's steps have made the model worse, if the script reports no loss.
 
 Theory of operation. Near a minimum, the squared norm of a gradient is proportional to the loss
-above that minimum. So `GradientInquiry` uses that squared norm in place of the loss
-(`gossipd.script.guard.evidence`), and the inherited parameters called `loss` hold squared norms
-here. If gossipd cannot see the gradients either, `StepInquiry` uses the lengths of the steps: after
-an accident, the steps lead back towards the good model.
+above that minimum. So `GradientInquiry` uses that squared norm in place of the loss, and the
+parameters called `loss` that it inherits from `evidence` hold squared norms here. If gossipd cannot
+see the gradients either, `StepInquiry` uses the squared lengths of the steps: after an accident,
+the steps lead back towards the good model. Neither has tensors or I/O.
 
 This evidence is weaker than losses. A gradient also grows when a model leaves a plateau, and a
 model with dead or saturated units has a small gradient. Hence the rules:
-- a gradient is a suspicious *jump* only if it is also far above the gradients of earlier turns,
-  which include the gradients of the untrained model and of hard batches;
+- a gradient is a jump only if it is also far above the gradients of earlier turns, which include
+  the gradients of the untrained model and of hard batches;
 - larger gradients count as harm only after a single extreme batch, or if the weights have moved
   far. Otherwise the script has changed its data, its loss or its trained layers;
 - after a recurring jump, the gradients must also be large for an untrained model;
 - a model is *wrecked* if it has moved many times the norm of its weights, so that nothing is left
   of what it had learnt. That counts as harm, whatever its gradients are;
 - nothing is discarded if the good model's gradient is large too, or if nothing was compared.
-
-A turn's *change* is the distance by which it has moved the weights. From the base classes, an
-inquiry has `jump`, the suspicious value; `watched`, the suspected model's later values;
-`_earlier_losses`, the values before the jump, which are empty if the run's first value was the
-jump; and `_good_losses`, the good model's value on a new batch. An inquiry ends in the stage KEEP,
-WORSE (the steps are discarded) or UNKNOWN.
-
-No tensors and no I/O. Inquiries take gradients and steps as squared norms.
 """
 
 from __future__ import annotations
@@ -193,6 +181,7 @@ class GradientInquiry(Inquiry):
         *,
         is_recurring: bool = False,
     ) -> None:
+        """`earlier` has the values before the jump. It is empty if the run began with the jump."""
         super().__init__(earlier, jump, is_recurring=is_recurring)
         self.movement = movement
         """How far the suspected model has moved. The guard keeps this up to date."""

@@ -1,12 +1,11 @@
-"""Measures the norms of a script's gradients. If a script reports no loss, the *guard* judges by
-these norms whether its steps have made the model worse (`gossipd.script.guard.outliers`).
+"""Measures the norms of a script's gradients, by which the guard judges steps without a loss.
 
 Rules kept here:
 - the gradients are the script's own: after unscaling and clipping, and before `scaffold`'s
   correction. They are only read;
 - a step starts a few kernels for each device and dtype, and does not wait for them;
 - of several optimizers, devices or calls of a closure, the largest norm counts;
-- a step that GradScaler skips has no norm, and neither have the trials of a line search.
+- a step that GradScaler skips has no norm, and neither have the trial points of a line search.
 """
 
 from __future__ import annotations
@@ -62,7 +61,7 @@ class GradientNorms:
         if not self.is_on:
             return
         # LBFGS computes gradients several times in one step. Only the first is at the real weights;
-        # the later ones are trials.
+        # the later ones are at trial points.
         if self._largest and "line_search_fn" in optimizer.defaults:
             return
         for (device, dtype), gradients in _gradients(optimizer).items():

@@ -1,32 +1,14 @@
-"""The *guard* of a training script (`training.guard`): it discards steps that have wrecked the
-model, such as those after a batch with a corrupt record. Such a batch may leave the weights intact,
-and still inflate Adam's second moments or BatchNorm's running statistics. The guard then keeps the
-steps, and repairs only these.
+"""Watches a script's steps, and discards those that have wrecked the model.
 
-Terms:
-- a *turn* is the script's local training in one round. At its end, the script *hands in* its
-  weights to the *learner*, the daemon's process that mixes them with those of other peers;
-- a *jump* is a loss far above the recent losses;
-- an *inquiry* decides, in a few further steps, whether a jump or a large update has made the model
-  worse. Until then, the script's current model is *suspected*;
-- to *cut* an optimizer's second moments is to clamp them to their last good size;
-- a turn's *change* is the Euclidean distance by which it has moved the parameters. It is *gross* if
-  it exceeds the fraction GROSS_CHANGE of their norm.
+A batch with a corrupt record may also leave the weights intact, and still inflate Adam's second
+moments or BatchNorm's running statistics. The guard then keeps the steps, and repairs only these.
 
-A suspicion only delays an update. Steps are discarded on evidence that they have made the model
-worse (`gossipd.script.guard.evidence`), or by the learner if a value is not finite. A script that
-reports no losses is judged by its gradients or its steps
-(`gossipd.script.guard.evidence_without_loss`).
-
-Theory of operation. The learner's copy of the model does not change during a turn, so that copy is
-the last good model. An inquiry loads the good model into the script for a step or two, and keeps
-the suspected model aside meanwhile. A turn is not handed in while an inquiry is open. The next turn
-is shorter by the extra steps.
-
-An inquiry's `stage` says which model it needs next: the suspected model (WATCH, and later CONFIRM),
-or the good model (GOOD and GOOD_AFTER_STEP). It ends in KEEP, WORSE or, undecided, in UNKNOWN. A
-plain `Inquiry` judges losses, a `GradientInquiry` gradient norms, and a `StepInquiry` the lengths
-of steps. `Recovery` does all work on the tensors.
+Theory of operation. A suspicion only delays an update. Steps are discarded on evidence that they
+have made the model worse, or by the learner if a value is not finite. An inquiry loads the good
+model into the script for a step or two, and keeps the suspected model aside meanwhile. The learner
+does not get the turn's weights while an inquiry is open. The next turn is shorter by the extra
+steps. A plain `Inquiry` judges losses. Without losses, a `GradientInquiry` judges gradient norms,
+and a `StepInquiry` the lengths of steps.
 
 Example: the losses are 0.4, 0.5, 0.4 and then 900, which opens an inquiry. The next three losses
 are about 8. The guard loads the good model, whose loss on the next batch is 0.4. It brings the
@@ -38,8 +20,8 @@ Rules kept here:
 - losses that are on a GPU or in several processes are slow to read, so they are read at the end of
   a turn. They are read after each step only during an inquiry and in the last steps of the run;
 - all processes decide on the same numbers, so they do the same collective operations;
-- a script may plan for exactly the run's steps. It is asked for more only if its very last steps
-  have changed the model or its statistics grossly, and nothing else can decide.
+- a script may expect exactly the run's steps. It is asked for more only if its very last steps have
+  changed the model or its statistics grossly, and nothing else can decide.
 """
 
 from __future__ import annotations
@@ -79,7 +61,6 @@ class _Turn:
 
     attachment: Attachment
     norm: float  # the norm of the parameters at the turn's beginning
-    # Watches BatchNorm's running statistics.
     statistics: RunningStatistics
     earlier_losses: list[float]  # the losses of earlier turns
     checked_steps: int = 0  # the turn's number of steps at the last check
@@ -113,12 +94,10 @@ class ScriptGuard:
         self._recovery = recovery
         self._ranks = ranks
         self._turn: _Turn | None = None
-        # Collects each step's loss and gradient norm until they are read.
         self._signals = StepSignals(recovery.gradient_norms, ranks)
         # The recent values with which a new value is compared. It is replaced by a
         # `GradientHistory` if the script reports no losses.
         self._history = LossHistory()
-        # The changes of the recent turns. It decides whether this turn's change is unusually large.
         self._turn_changes = ChangeHistory()
         self._inquiry: Inquiry | None = None
         # The suspected model, set aside while the script has the good model; otherwise None.
@@ -134,7 +113,7 @@ class ScriptGuard:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the turn needs further steps before it is handed in."""
+        """Whether the turn needs further steps before the learner gets its weights."""
         if self._turn is None or not self._turn.is_finite:
             return False
         return self._inquiry is not None or self._turn.statistics.is_suspected
@@ -151,7 +130,7 @@ class ScriptGuard:
 
     def end_turn(self, change: float | None = None) -> None:
         """Reset the state of the turn. `change` is the distance that the parameters have moved, or
-        None if the turn is not handed in.
+        None if the learner does not get the turn's weights.
         """
         if change is not None:
             self._turn_changes.add(change)
@@ -168,9 +147,8 @@ class ScriptGuard:
         self._signals.add_loss(loss)
 
     def after_step(self, steps: int, *, turn_left: int, run_left: float) -> None:
-        """Check the turn, which has `steps` steps so far. `turn_left` and `run_left` are the
-        planned steps that remain in the turn and in the run. They are negative beyond the planned
-        end.
+        """Check the turn, which has `steps` steps so far. `turn_left` and `run_left` are the steps
+        that remain in the turn and in the run. They are negative beyond the regular end.
         """
         turn = self._turn
         if turn is None or not turn.is_finite or steps == turn.checked_steps:
@@ -186,8 +164,7 @@ class ScriptGuard:
         # instead.
         if self._turn_changes.needs_distance:
             self._turn_changes.add_distance(self._change(turn))
-        # Reading the losses may be slow. It is necessary while a suspicion is open, at the turn's
-        # end, and near the run's end, where later there would be no steps left for an inquiry.
+        # Near the run's end, a later check would leave no steps for an inquiry.
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
         if not needs_check and not self._signals.is_free_to_read:
             return
@@ -260,9 +237,7 @@ class ScriptGuard:
         return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
 
     def _movement(self, turn: _Turn) -> Movement:
-        """Classify the turn's change so far as USUAL, FAR or WRECKED, by comparing it with earlier
-        turns and with the norm of the parameters.
-        """
+        """Classify the turn's change so far."""
         return self._turn_changes.movement(self._change(turn), turn.norm)
 
     def _judge(
@@ -313,8 +288,8 @@ class ScriptGuard:
         change = self._change(turn)
         is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
-        # Step 1: decide whether the guard may ask for steps beyond the run's end. That needs a
-        # gross change, and a suspicion that the evidence so far cannot settle.
+        # Decide whether the guard may ask for steps beyond the run's end. That needs a gross
+        # change, and a suspicion that the evidence so far cannot settle.
         if inquiry is None:
             is_undecided = is_large
         else:
@@ -322,14 +297,12 @@ class ScriptGuard:
                 is_large or inquiry.is_extreme
             )
         turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
-        # Step 2: decide whether a new inquiry is needed. An open inquiry is enough, unless it waits
-        # for gradients that no longer come.
+        # An open inquiry is enough, unless it waits for gradients that no longer come.
         have_gradients_ended = self._uses_gradients and not self._has_gradients(turn)
         if self.has_interfered or (inquiry is not None and not have_gradients_ended):
             return
         if not is_large or change == math.inf:  # the learner holds back what is not finite
             return
-        # Step 3: open the inquiry.
         if self._signals.lacks_losses or not turn.has_loss:
             self._inquire_by_steps(turn, change)
         else:
@@ -403,7 +376,7 @@ class ScriptGuard:
             self._keep(inquiry)
 
     def _discard(self, turn: _Turn, inquiry: Inquiry) -> None:
-        """Record that the turn's steps so far are discarded. The good model is already loaded."""
+        """Note that the turn's steps so far are discarded. The good model is already loaded."""
         self.discarded = turn.checked_steps
         self.finding = "worse"
         self._turn_changes.on_discard()
@@ -413,10 +386,9 @@ class ScriptGuard:
         if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
             self._history.on_undone(inquiry.jump)
         elif not turn.earlier_losses:
-            # The first turn's large change has opened the inquiry, so all recorded values may come
+            # The first turn's large change has opened the inquiry, so all earlier values may come
             # from a spoilt model. Begin an empty history of the same kind.
             self._history = type(self._history)()
-        # `is_single_batch` means that one value was far above those after it, as for a bad record.
         if inquiry.is_single_batch and not self._recovery.knows_optimizers:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 

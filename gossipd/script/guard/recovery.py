@@ -1,26 +1,17 @@
 """Measures, copies and restores a script's weights and optimizer state for the guard.
 
-The *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`). While
-it decides, in an *inquiry*, the current model is *suspected* and is set aside. A *turn* is the
-script's local training in one round. The *learner* is the daemon's process that mixes the script's
-weights with those of other peers.
-
-The learner has the last good model, so the script needs no copy of it. The script copies only the
-tensors that are trained but not exchanged. During an inquiry, it also copies the suspected model
-and the state of its optimizers. All copies are on the CPU.
+The learner has the good model, so the script copies only the tensors that are trained but not
+exchanged. During an inquiry, it also copies the suspected model and the state of its optimizers.
+All copies are on the CPU.
 
 The learner judges each turn too. `measure` gives it the norms for that: of the turn's change, of
-the second moments (Adam's running mean of squared gradients), and of BatchNorm's statistics. If the
-learner accepts the turn, `keep` makes the measured state the good one. Otherwise `undo` is called.
-
-A `WeightState` is an optimizer's state for one weight: `entries` is the optimizer's own dictionary,
-and `floats` has its float tensors under torch's names. `editing` yields such a tensor's values for
-a change in place, even if the tensor is quantized.
+the second moments, and of BatchNorm's statistics. If the learner accepts the turn, `keep` makes the
+measured state the good one. Otherwise `undo` is called.
 
 Rules kept here:
 - an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
-  each tensor of second moments is *cut* (clamped) to the largest value that it had after the last
-  good turn. A fresh state would begin with full-sized steps in all weights, without a warm-up;
+  each tensor of second moments is cut to the largest value that it had after the last good turn. A
+  fresh state would begin with full-sized steps in all weights, without a warm-up;
 - Adam's steps look normal after an extreme gradient, but its large second moments then stop the
   learning for thousands of steps. `cut_moments` repairs them without discarding the update;
 - if the script has several processes, the largest value of any process counts.
@@ -212,7 +203,7 @@ class Recovery:
         self._unshared_copies += zip(tensors, ExactCopy.of_all(tensors), strict=True)
 
     def measure_first_step(self) -> None:
-        """After the script's first step, record the second moments as good, unless some are known.
+        """After the script's first step, take the second moments as good, unless some are known.
         A new optimizer has no second moments before that step.
         """
         if self._steps == 1 and not self._good_moments:
@@ -376,7 +367,6 @@ class Recovery:
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
-        # The script has declared these *personal*: they are never exchanged.
         tensors = [*trained.declared.personal().values()]
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]

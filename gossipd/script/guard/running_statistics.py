@@ -1,13 +1,12 @@
 """Repairs BatchNorm's running statistics after a batch with an extreme value.
-`gossipd.script.guard.outliers` calls this while it checks a training script's steps.
 
 A layer normalises each training batch by itself, so the training loss stays as it was. But its
 running variance, which evaluations use, is spoilt for hundreds of steps.
 
-If a layer's running variance jumps to more than JUMP times its last good value, the statistics are
-*suspected*. The next step shows the variance of the next batch. If that variance is as small as
-before the jump, the statistics are wrong, and their last good values are restored. No update of the
-weights is discarded. A layer's *variance* here is the sum over its channels.
+If a layer's running variance, summed over its channels, rises to more than JUMP times its last good
+value, the statistics are suspected. The next step shows the variance of the next batch. If that is
+as small as before, the statistics are wrong, and their last good values are restored. No update of
+the weights is discarded.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Collects the values by which the guard judges a script's steps: their losses, or else the norms
-of their gradients.
-
-The *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`). It
-decides in an *inquiry*, which watches a few more steps. A *turn* is the script's local training in
-one round.
+"""Collects the values by which the guard judges steps: their losses, or else gradient norms.
 
 Rules kept here:
 - a loss is the better evidence, but an inquiry needs a loss after each step. So gradients are used

@@ -1,14 +1,13 @@
-"""Keep gossipd's code out of a script's compiled graphs and CUDA graphs.
+"""Keeps gossipd's code out of a script's compiled graphs and CUDA graphs.
 
 `torch.compile` traces every Python function that compiled code calls, hooks included. It compiles
 again whenever a value that it has read changes. So each gossipd function that a training step calls
-is wrapped in `uncompiled`. This module also offers `watching_calls`, which reports the inputs of a
-model without disturbing the compiler.
+is wrapped in `uncompiled`.
 
 Only this module uses undocumented parts of the compiler: `skip_code`, `_disable_dynamo` and
-`Module._compiled_call_impl`. The documented forward hooks cannot replace `_compiled_call_impl`. The
-compiler notices a global forward hook, and a hook on a single module gets into the copies and the
-TorchScript that a script saves.
+`Module._compiled_call_impl`. `watching_calls` needs the last one to report a model's inputs. The
+documented forward hooks cannot replace it: the compiler notices a global forward hook, and a hook
+on a single module gets into the copies and the TorchScript that a script saves.
 """
 
 from __future__ import annotations

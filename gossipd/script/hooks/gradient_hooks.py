@@ -1,10 +1,9 @@
-"""Calls a function within each step of a script's optimizer, at the moment when the gradients are
-ready. gossipd uses this to measure, correct or average a script's gradients.
+"""Calls a function within each step of a script's optimizer, when the gradients are ready.
 
-Optimizers may wrap each other. The hooks are registered on the innermost optimizers, so they run
-after accumulation, unscaling and clipping. If `step` gets a closure, the closure computes the
-gradients, so the function is called when the closure returns. If there are several `GradientHooks`,
-the oldest sees the gradients first.
+gossipd uses this to measure, correct or average the gradients. Optimizers may wrap each other, and
+the hooks are on the innermost ones, so they run after accumulation, unscaling and clipping. If
+`step` gets a closure, which computes the gradients, the function is called when the closure
+returns. Of several `GradientHooks`, the oldest sees the gradients first.
 """
 
 from __future__ import annotations

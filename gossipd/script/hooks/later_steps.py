@@ -1,5 +1,7 @@
-"""Notices that a script goes on training a model after its peer has left the job, so that its owner
-can be warned. Only weak references are kept, so the model can still be freed."""
+"""Notices that a script trains on after its peer has left the job, so that the owner is warned.
+
+Only weak references are kept, so the model can still be freed.
+"""
 
 from __future__ import annotations
 

@@ -1,24 +1,20 @@
-"""Hooks into the torch optimizers of a training script, and counts the steps that really change the
-weights. `gossipd.Peer` exchanges the weights with other peers after a number of such steps. The
-steps between two exchanges are a *turn*.
+"""Hooks into a script's torch optimizers, and counts the steps that really change the weights.
 
 Optimizers may wrap each other. A *nest* is the list of one optimizer and the optimizers inside it,
-the innermost last. For `Lookahead(Adam(…))`, it is [Lookahead, Adam]. The *counted* nest is the
-nest whose steps are counted. SAM (sharpness-aware minimization) is a wrapper that first moves the
-weights to a trial point, and computes the gradient there.
+the innermost last. For `Lookahead(Adam(…))`, it is [Lookahead, Adam].
 
 Rules kept here:
 - a step counts when the innermost optimizer has done it. So a call does not count if accelerate
   holds it back to accumulate gradients, or if GradScaler skips it;
 - a step is reported when the outer optimizers have finished too, because Lookahead and ZeRO still
   change the weights after the inner step;
-- during a step, the weights may be temporary (SAM, the line search of LBFGS), and must not be
-  exchanged;
+- during a step, the weights may be at a trial point, and must not be exchanged. That happens in
+  sharpness-aware minimization (SAM), and in the line search of LBFGS;
 - GradScaler also calls fused optimizers for steps to skip, and only the device knows which steps
   these are. The skipped steps are counted on the device, and that count is read when a turn seems
   to be complete;
-- if the script has several optimizers, only the last in its list counts steps: an exchange between
-  the two steps of a GAN would change weights that the next backward pass needs;
+- of several nests, only the steps of the last one are counted: an exchange between the two steps of
+  a GAN would change weights that the next backward pass needs;
 - an optimizer that the script makes later replaces the known optimizer of the same weights.
 """
 
@@ -69,7 +65,7 @@ class Optimizers:
             optimizers = list(optimizers.values())
         elif not isinstance(optimizers, list | tuple):
             optimizers = [optimizers]
-        # One nest for each of the script's optimizers. The last nest is the counted nest.
+        # One nest for each of the script's optimizers. The last nest's steps are counted.
         self._nests = [nest_of(optimizer) for optimizer in optimizers]
         if not self._nests:
             raise TypeError("attach got an empty list of optimizers")
@@ -254,8 +250,8 @@ def _first_settings(optimizer: Any) -> dict[str, list[str]]:
 
     Most schedulers keep the first learning rate as `initial_lr`. Other schedulers, and an
     optimizer's own counters, overwrite the initial value. So if an optimizer has taken steps, for
-    example before a checkpoint, a setting is returned only if a group still has the constructor's
-    value.
+    example before a checkpoint, a setting is returned only if a parameter group still has the
+    constructor's value.
     """
     groups = optimizer.param_groups
     has_stepped = any(isinstance(state, dict) and state for state in optimizer.state.values())

@@ -1,12 +1,8 @@
-"""Checks the steps of a script that trains with differential privacy (`gossipd.private`). If one of
-these rules were broken, the job's privacy bound ε would not hold.
+"""Checks the steps of a script that trains with differential privacy (`gossipd.private`).
 
-A *noisy step* is a step of DP-SGD, with clipped gradients and added noise. A *turn* is the script's
-local training in one round. The *learner* is the daemon's process that starts each turn, and mixes
-the script's weights with those of other peers.
-
-Rules kept here:
-- a noisy step is taken only if the daemon has counted it in the privacy budget (`Peer.may_step`);
+If one of these rules were broken, the job's ε would not hold:
+- a noisy step of DP-SGD is taken only if the daemon has counted it in the privacy budget
+  (`Peer.may_step`);
 - the gradients of a step come from one random batch that no earlier step has used. The batch may
   come in several parts, as from opacus' BatchMemoryManager;
 - records influence the model only through noisy steps: not through the optimizer without noise, nor
@@ -67,7 +63,7 @@ class PrivateTraining:
     on_turn: Callable[[Message], None]
     """Called with each `turn` of the learner. Raises Refused if the job has no privacy."""
     check: Callable[[], None] = lambda: None
-    """Called before the weights are handed in. Raises Refused if they must not be."""
+    """Called before the learner gets the weights. Raises Refused if it must not get them."""
 
 
 class CountingPeer(Protocol):

@@ -1,11 +1,9 @@
-"""Registers gossipd's hooks on the steps of a training script's torch optimizers. With these hooks,
-gossipd counts the steps and exchanges the weights with other peers, without a call in the script's
-loop.
+"""Registers gossipd's hooks on the steps of a script's torch optimizers.
 
 Rules kept here:
 - a hook is a bound method, and works for as long as its object lives. The optimizer does not keep
   that object alive, so no cycle of references keeps a model in a GPU's memory;
-- hooks are hidden from `torch.compile` (`gossipd.script.hooks.compiler`);
+- hooks are hidden from `torch.compile`;
 - torch fails if an optimizer's hooks change while it runs them, and gossipd exchanges weights
   inside a hook. So new hooks are only noted at first. They are registered in order, and dead hooks
   are removed, when the optimizer's next step begins;

@@ -1,21 +1,18 @@
-"""Connects a training script to the laboratory in place of a daemon. The *laboratory* simulates all
-peers of a job on one machine. Each simulated peer is an *owner*, and runs the script in a process
-of its own (`learner.lab.scripts`).
+"""Connects a script to the laboratory in place of a daemon.
 
 The script trains its rounds as with a daemon. Only the beginning differs, because there is no
 control API. Instead, the two sides exchange two files in the owner's folder.
 
 The laboratory writes the file SETUP, with these keys:
-- `job`: the job as the user wrote it;
-- `pools`: whether the owners' gradients are averaged in each step. That is the baseline, which
-  trains as if all data were in one place;
+- `job`: the template;
+- `pools`: whether this run is the pooled baseline;
 - `shared_seed`: the seed with which all owners begin, so that they split a data set at random in
   the same way;
 - `own_seed`: torch's seed from `attach` on, unless the script has set a seed itself.
 
-The script writes the file PROPOSAL. It has the job with the number of rounds that the script plans,
-and the facts on which the choice of the algorithm depends. The laboratory listens for the scripts
-once it has read the first owner's proposal.
+The script writes the file PROPOSAL. It has the fitted job, and the facts on which the choice of the
+algorithm depends. The laboratory listens for the scripts once it has read the first owner's
+proposal.
 """
 
 from __future__ import annotations
@@ -54,10 +51,7 @@ class Laboratory:
     def __init__(
         self, folder: Path, fitter: JobFitter, trained: TrainedModel, optimizers: Optimizers | None
     ) -> None:
-        """Read SETUP from the owner's `folder`, and prepare the script for the simulation.
-
-        `fitter` adds the script's planned length to the job. `trained` is the script's model.
-        """
+        """Read SETUP from the owner's `folder`, and prepare the script for the simulation."""
         import torch
 
         setup = json.loads((folder / SETUP).read_bytes())
@@ -70,7 +64,6 @@ class Laboratory:
         self._has_connected = False
         parameters = [weight for weight in trained.exchanged_parameters() if weight.requires_grad]
         self._has_gradients = bool(parameters)
-        # Averages the owners' gradients in each step. None unless this run is the pooled baseline.
         self._pooled = None
         if setup["pools"] and parameters:
             self._pooled = PooledGradients(parameters, optimizers)
@@ -98,11 +91,8 @@ class Laboratory:
     def connect(self, target: Target, hello: Hello) -> Attachment:
         """Write the proposal, wait until the laboratory listens, and attach. Raises Refused.
 
-        `target` says where the laboratory listens. `hello` is the script's first message, which
-        describes its model and its training.
-
-        What the laboratory cannot simulate raises SystemExit, because after Refused the script
-        might go on training alone.
+        `target` says where the laboratory listens. What it cannot simulate raises SystemExit,
+        because after Refused the script might go on training alone.
         """
         # A script connects a second time if it has unfrozen more layers (`has_grown`), or if it has
         # lost the connection. The laboratory supports neither.

@@ -1,6 +1,4 @@
-"""Runs a training script for one simulated peer of the *laboratory*, which simulates all peers of a
-job on one machine. A simulated peer is called an *owner*. This module also has the fork server that
-starts many owners' processes cheaply.
+"""Runs the script of one simulated owner, or a fork server that starts many of them cheaply.
 
     python -P -m gossipd.script.laboratory.owner_process run START      one owner; START is JSON
     python -P -m gossipd.script.laboratory.owner_process serve MODULE…  a server that imports these

@@ -1,16 +1,12 @@
-"""Replace a script's gradients by the mean of all owners', for the laboratory's pooled baseline.
-
-The *laboratory* simulates all peers (*owners*) of a job on one machine. Its *pooled* baseline
-trains as if all owners' data were in one place.
+"""Replaces a script's gradients by the mean of all owners', for the pooled baseline.
 
 As with DistributedDataParallel, the gradients are averaged at the end of each backward pass. So
 clipping and a GradScaler see the mean. They are averaged again before each optimizer step, which
 keeps the owners synchronized if they accumulate different numbers of batches.
-`learner.lab.scripts.pooling` computes the mean.
 
-The script and the laboratory exchange these messages:
-- `pool`, from the script, passes a *segment* of shared memory. The segment holds float32 values:
-  the gradients of all parameters, and then for each parameter 1 if it has a gradient, else 0;
+The script and the laboratory (`learner.lab.scripts.pooling`) exchange these messages:
+- `pool`, from the script, passes a segment of float32 values: the gradients of all parameters, and
+  then for each parameter 1 if it has a gradient, else 0;
 - `gradients`, from the script, says that the segment now holds this owner's gradients. Its field
   `is_step` is true if an optimizer is about to use them;
 - `pooled` is the laboratory's answer. If its field `changed` is true, the segment holds the mean.

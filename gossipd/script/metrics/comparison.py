@@ -1,11 +1,9 @@
-"""Evaluates a script's models for `gossipctl compare train.py`, which runs the script without a
-network.
+"""Evaluates a script's models for `gossipctl compare`, which runs the script without a network.
 
-When the script ends, its function `evaluate` is called for the model that the script has trained
-alone. If `evaluate` returns the model's outputs, it is also called for the *joint models*: the last
-and the best model that the peers have trained together. gossipctl has put these models beside the
-metrics file. So all models are evaluated on the same records, and only the script needs to know how
-to read the records.
+When the script ends, its function `evaluate` is called for the model that it has trained alone. If
+`evaluate` returns the model's outputs, it is also called for the last and the best joint model,
+which gossipctl has put beside the metrics file. So all models are evaluated on the same records,
+and only the script needs to know how to read them.
 """
 
 from __future__ import annotations

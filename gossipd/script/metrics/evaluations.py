@@ -1,6 +1,6 @@
-"""Calls a training script's function `evaluate`, and encodes the result for the *learner*, the
-daemon's process that mixes the models and publishes the metrics. The result has metrics, or the
-model's outputs and the targets from which the learner computes metrics:
+"""Calls a script's function `evaluate`, and encodes the result for the learner.
+
+The result has metrics, or the outputs and targets from which the learner computes metrics:
 
     {"accuracy": 0.9, "dice": 0.8}
     {"outputs": logits, "targets": y, "groups": patients, "dice": 0.8}
@@ -54,7 +54,6 @@ class Evaluations:
         """`models` are the torch modules that `evaluate` uses."""
         self._evaluate = evaluate  # None also after a result that could not be read
         self._ranks = ranks or Ranks()
-        # Estimates the number of records behind an accuracy, from the models' forward passes.
         self._record_counter = RecordCounter(models)
 
     def answer(self) -> dict[str, Any]:

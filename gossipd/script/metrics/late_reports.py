@@ -1,8 +1,6 @@
-"""Sends the daemon the metrics that a training script reports after its run (one training of a job)
-has ended, such as a final test accuracy.
+"""Sends the metrics that a script reports after its run has ended, such as a test accuracy.
 
-During the run, metrics go to the daemon's learner process. That connection is closed by now, so
-these metrics go through the daemon's control API.
+The connection to the learner is closed by then, so they go through the daemon's control API.
 """
 
 from __future__ import annotations

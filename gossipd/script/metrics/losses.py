@@ -1,5 +1,4 @@
-"""Collects the losses and metrics that a training script reports with `peer.step` and `peer.report`
-during one round. At the end of the round, they are sent to the daemon.
+"""Collects the losses and metrics that a script gives to `peer.step` and `peer.report` in a turn.
 
 Rules kept here:
 - a tensor is only added to a sum and is not read, so that no step has to wait for the GPU;

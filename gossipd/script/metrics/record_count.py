@@ -1,9 +1,9 @@
-"""Estimate the number of records behind a script's accuracy, if `evaluate` returns only numbers.
+"""Estimates the number of records behind a script's accuracy, if `evaluate` returns only numbers.
 
-For privacy, other peers get an accuracy only if it was computed from at least `share.least_records`
-records (a setting of the daemon). So the estimate should be too low rather than too high. Counting
-the *rows* (inputs) that pass through the model during `evaluate` is not enough: a script may pass
-each record several times, or also pass its training records.
+Other peers get an accuracy only if its records reach the threshold for small cells. So the estimate
+should be too low rather than too high. Counting the rows of input that pass through the model
+during `evaluate` is not enough: a script may pass each record several times, or also pass its
+training records.
 
 Rules kept here:
 - the accuracy must equal an integer divided by the number of rows that have passed. A mean over

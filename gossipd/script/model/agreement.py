@@ -1,15 +1,8 @@
-"""Collects the properties of a training script that must be equal at all peers, although they are
-not exchanged. `gossipd.attach` sends them to the daemon, which compares them with those of other
-peers.
+"""Collects a script's properties: the values of `attach(…, agree=…)`, and its frozen weights.
 
-A *property* is a name with a list of strings. A long list is replaced by its digest. The properties
-describe the script's frozen weights, and the values that the script passes as `attach(…, agree=…)`.
-
-Frozen weights are described twice. `frozen_hashes_of` hashes all their values. `properties_of`
-hashes only a sample of the values, because earlier releases compare that sample.
-
-A weight is *frozen* if it does not require gradients, as in a pretrained backbone. `ranks`
-describes the processes of a script that uses torch.distributed.
+The daemon compares them with those of other peers. Frozen weights are described twice.
+`frozen_hashes_of` hashes all their values. `properties_of` hashes only a sample of the values,
+because earlier releases compare that sample.
 """
 
 from __future__ import annotations
@@ -66,9 +59,7 @@ def frozen_hashes_of(model: Any, ranks: Ranks, excluded: Iterable[int] = ()) -> 
 
 
 def optional_properties_of(model: Any, tokenizer: Any) -> dict[str, list[str]]:
-    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties (see
-    `gossipd.script.model.meaning`).
-    """
+    """Return the labels, vocabulary and adapter settings of a Hugging Face model as properties."""
     return {name: _shortened(strings) for name, strings in meaning_of(model, tokenizer).items()}
 
 
@@ -85,14 +76,12 @@ def _replaced_by_peft(model: Any) -> set[int]:
         and hasattr(module, "original_module")
         for layer in module.original_module.modules()
     }
-    # The weights of all other layers.
     used = {
         id(weight)
         for module in modules
         if id(module) not in originals
         for weight in module.parameters(recurse=False)
     }
-    # A weight is unused if only the original heads have it.
     return {
         id(weight) for layer in originals.values() for weight in layer.parameters(recurse=False)
     } - used

@@ -1,9 +1,7 @@
-"""Copies a script's weights to and from a flat float32 vector, if the weights are not torch tensors
-but a dictionary of arrays of numpy, JAX, MLX or another framework. The daemon averages that vector
-with the vectors of other peers.
+"""Copies a dictionary of arrays of numpy, JAX, MLX or another framework to the vector, and back.
 
-Arrays of some frameworks cannot be changed in place. Therefore the script and gossipd share the
-dictionary: `Peer.step` reads the current arrays from the dictionary, and puts new arrays into it.
+Arrays of some frameworks cannot be changed in place. So the script and gossipd share the
+dictionary: `Peer.step` reads the current arrays from it, and puts new arrays into it.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Copies many tensors and computes their norms at little cost. The modules that move a training
-script's weights and gradients use these functions.
+"""Copies many tensors, and computes their norms, at little cost.
 
 On a GPU or another device, each operation starts a kernel, and each copy to or from the CPU waits
 for all earlier kernels. So tensors of one dtype are gathered in one flat tensor, a *bucket*, which
 is copied through pinned memory.
 
-On the CPU (the *host*), passes over memory cost most. There a large tensor is a bucket by itself,
+On the CPU, passes over memory cost most. There a large tensor is a bucket by itself,
 and is not copied. It is cut into *pieces*, and all operations are done on one piece while that
 piece is in the cache.
 
@@ -37,8 +36,7 @@ class Bucket:
     """The layout of some tensors of one device in a flat tensor. It keeps no values.
 
     For example, tensors of the shapes [2, 3] and [4] give a flat tensor of 10 values, with the
-    offsets 0 and 6. A *part* is a tensor with the shape of one of these tensors, such as its
-    gradient.
+    offsets 0 and 6. The methods' `parts` have these shapes too, as the tensors' gradients do.
     """
 
     def __init__(self, tensors: Sequence[Tensor]) -> None:
@@ -129,18 +127,18 @@ class Bucket:
 def batches(
     pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES, *, max_on_host: float = 0
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
-    """Group tensors that can share a bucket, because they have the same device and dtype.
+    """Yield batches of tensors of the same device and dtype, which can share a bucket.
 
-    Each pair is a tensor and its *companion*, which is any value that the caller wants back with
-    the tensor. A group has at most `max_values` values on a device, and `max_on_host` on the CPU; 0
-    gives each tensor its own group. `pairs` is read lazily, so it may compute its tensors.
+    Each pair is a tensor and a companion: any value that the caller wants back with the tensor. A
+    batch has at most `max_values` values on a device, and `max_on_host` on the CPU; 0 gives each
+    tensor its own batch. `pairs` is read lazily, so it may compute its tensors.
     """
-    # By device and dtype: the group that is being filled, and its number of values.
+    # By device and dtype: the batch that is being filled, and its number of values.
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
     sizes = Counter[Any]()
     for tensor, companion in pairs:
         limit = max_on_host if tensor.is_cpu else max_values
-        # A tensor subclass that wraps other tensors is never grouped.
+        # A tensor subclass that wraps other tensors always stays alone.
         if not limit or is_wrapper(tensor):
             yield [tensor], [companion]
             continue
@@ -162,7 +160,7 @@ def on_host(
     order. The caller must not change the values.
     """
     for tensors, companions in batches(pairs, max_values):
-        if tensors[0].is_cpu:  # on the CPU, each group has one tensor
+        if tensors[0].is_cpu:  # on the CPU, each batch has one tensor
             yield tensors[0], companions[0]
         else:
             bucket = Bucket(tensors)
@@ -201,7 +199,7 @@ def norms(tensors: Sequence[Tensor], order: float) -> list[float]:
     for batch, indices in batches(numbered, math.inf):
         values = [plain(tensor) for tensor in batch]
         dtype = torch.float64 if values[0].dtype == torch.float64 else torch.float32
-        if values[0].is_cpu:  # on the CPU, each group has one tensor
+        if values[0].is_cpu:  # on the CPU, each batch has one tensor
             results[indices[0]] = _norm_on_host(values[0], order, dtype)
             continue
         computed = torch._foreach_norm(values, order, dtype=dtype)  # noqa: SLF001
@@ -247,9 +245,7 @@ def _copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
 
 
 def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
-    """Return the tensor's strides without gaps. On the CPU they are row-major, as in the memory
-    that the script shares with the daemon.
-    """
+    """Return the tensor's strides without gaps: on the CPU row-major, as in the segments."""
     # Order the axes from the innermost to the outermost. Each stride is then the product of the
     # sizes of all axes further inside.
     axes = list(reversed(range(tensor.dim())))

@@ -1,15 +1,11 @@
 """Resolves the arguments `shared` and `personal` of `gossipd.attach` to tensors.
 
-By default, only trained weights and buffers are exchanged. A script can declare further tensors as
-*shared*, so that they are exchanged too, or as *personal*, so that they may differ between peers.
+For example, `attach(model, shared=["*moving_mean"], personal=[head])` declares one pattern of names
+as shared, and one module as personal. Tensors are identified by Python's `id()`.
 
-gossipd never adds a tensor to the exchange by itself, for two reasons. The tensor may be meant to
-stay with its owner, and peers of all releases must exchange the same tensors for the same script.
-
-To *exchange* a tensor is to average it with the same tensor of other peers. A weight is *frozen* if
-it does not require gradients. Tensors are identified by Python's `id()` in this file. For example,
-`attach(model, shared=["*moving_mean"], personal=[head])` declares one pattern of names as shared,
-and one module as personal.
+By default, only trained weights and buffers are exchanged. gossipd never adds a tensor by itself,
+for two reasons. The tensor may be meant to stay with its owner, and peers of all releases must
+exchange the same tensors for the same script.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Hashes a model's frozen weights, and explains how they differ between two peers. Frozen weights
-are never sent, so peers compare these hashes instead.
+"""Hashes a model's frozen weights, which are never sent, and explains how two peers' differ.
 
 Rules kept here:
 - every value is hashed. Two tensors of the same dtype are equal if all their bits are equal.
@@ -26,8 +25,7 @@ from gossipd.script.subclasses import comparable
 if TYPE_CHECKING:
     import torch
 
-# The keys under which the hashes are sent, among the properties that peers compare
-# (`gossipd.script.model.agreement`).
+# The names of the properties in which the hashes are sent.
 HASHES_PROPERTY = "frozen values"
 SAMPLES_PROPERTY = "frozen weights"  # what earlier releases compare
 # The number of values that are read at a time.

@@ -1,9 +1,9 @@
-"""Warn of a script that prunes, clamps or restores weights after they were exchanged.
+"""Warns of a script that prunes, clamps or restores weights after they were exchanged.
 
-Unless a script calls `peer.step`, the weights are exchanged with other peers within
-`optimizer.step`. Changes that the script makes after that call are missing in the *joint model*,
-the model that all peers share. gossipd can only warn: nothing tells it when such code has run, and
-an exchange at the next step would come after that step's forward pass.
+Unless a script calls `peer.step`, the weights are exchanged within `optimizer.step`. Changes that
+the script makes after that call are missing in the joint model. gossipd can only warn: nothing
+tells it when such code has run, and an exchange at the next step would come after that step's
+forward pass.
 
 Rules kept here:
 - weights are compared by their norms, so no copy is kept. That reads the model twice, so it is done
@@ -86,7 +86,7 @@ class LateEdits:
 
     def _measure(self) -> dict[str, float]:
         """Return the L1 norm of each exchanged weight that an optimizer trains, by name. Of a
-        sharded weight, only this process's part is measured.
+        sharded weight, only this process's shard is measured.
         """
         optimized_ids = weights_in(self._optimizers.all)
         pairs = zip(self._trained.weights.parameters, self._trained.exchanged(), strict=False)

@@ -1,10 +1,8 @@
-"""Reads what gives a Hugging Face model's weights their meaning: its labels, its vocabulary and its
-adapter settings. Peers compare these *properties* when a script attaches.
+"""Reads a Hugging Face model's labels, vocabulary and adapter settings as properties.
 
-The tensors' shapes do not show these, but models that differ in them must not be averaged.
-
-If a model lacks a property, the property is left out, and does not count as a difference between
-peers (`learner.protocol.tensors`).
+The tensors' shapes do not show these, but models that differ in them must not be averaged. A
+property that a model lacks is left out, and does not count as a difference between peers
+(`learner.protocol.tensors`).
 """
 
 from __future__ import annotations

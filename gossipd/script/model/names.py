@@ -1,9 +1,8 @@
-"""Finds the names that a model's tensors have without wrappers such as DistributedDataParallel. For
-example, "module.fc.weight" becomes "fc.weight". So peers can average a model although they wrap it
-in different ways.
+"""Finds the names that a model's tensors have without wrappers such as DistributedDataParallel.
 
-Wrappers around the model or its layers are known by their types, because a model may have a layer
-with the name `module` itself.
+For example, "module.fc.weight" becomes "fc.weight". So peers can average a model although they wrap
+it in different ways. Wrappers around the model or its layers are known by their types, because a
+model may have a layer with the name `module` itself.
 """
 
 from __future__ import annotations

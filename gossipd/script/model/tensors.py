@@ -1,22 +1,17 @@
-"""Copies the weights of a training script to one flat vector in shared memory, and back. The
-daemon's learner process mixes that vector with those of other peers.
+"""Copies a script's torch tensors to the vector in shared memory, and back.
 
-A script may have several processes (`gossipd.script.processes.ranks`), each with a *shard* of a
-tensor, as with FSDP. Only the first process has the vector. A *whole* tensor was gathered from all
-shards. A tensor's *part* is its slice of the vector, whereas its *own* or *local* part is this
-process's shard. A sharded tensor is a DTensor, which is recognized by its method `to_local`.
+With FSDP2, each process has only a shard of a tensor. Such a tensor is a DTensor, which is
+recognized by its method `to_local`.
 
 Rules kept here:
 - the vector is float32. It has the parameters first, and then the buffers;
 - a tensor has the name that it has in the state_dict of the model without wrappers such as
-  DistributedDataParallel (`gossipd.script.model.names`);
+  DistributedDataParallel;
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
   and assignments put new tensors into a model;
-- tensors are copied in flat groups (`gossipd.script.model.buckets`) of at most a quarter of the
-  model, so that the device needs no memory for a second model;
-- if the script has taken further steps before the mixed model arrives, only the change that the
-  mixing made is added to the weights. A buffer's value takes the mixed value instead if the
-  addition would make a variance negative.
+- tensors are copied in flat buckets of at most a quarter of the model, so that the device needs no
+  memory for a second model;
+- after an overlap, only the change that the mixing made is added to the weights.
 """
 
 from __future__ import annotations
@@ -59,9 +54,8 @@ NOISY_BITS = 6
 class Weights(Protocol):
     """The weights that a script trains, and their conversion to and from a flat vector.
 
-    A vector is a writable buffer of float32 values. A process without shared memory
-    (`gossipd.script.processes.ranks`) passes None in its place. The argument `buffers` says whether
-    the vector includes the model's buffers.
+    A vector is a writable buffer of float32 values. All processes but the first pass None in its
+    place. The argument `buffers` says whether the vector includes the model's buffers.
     """
 
     parameters: Shapes
@@ -86,7 +80,7 @@ class Weights(Protocol):
         """
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
-        """Whether this process's parts of these tensors have no NaN or infinity."""
+        """Whether this process's shards of these tensors have no NaN or infinity."""
 
     def distance(self, source: memoryview | None) -> float:
         """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
@@ -176,8 +170,7 @@ class Tensors:
         new_parts = list(self._parts(source, buffers, ranges))
         changes = list(self._parts(sent, buffers, ranges))
         parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
-        # Overwrite `sent` with the mixing's change, mixed − sent. `changes` has views of `sent`, so
-        # only from here on does it hold what its name says.
+        # Overwrite `sent`, of which `changes` has views, with the mixing's change: mixed − sent.
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
@@ -258,8 +251,8 @@ class Tensors:
     def _own_batches(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
     ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
-        """Take pairs of a tensor and its slice of the vector. Yield them in groups that fit into
-        one bucket, each as two lists: this process's shards of the tensors, and of the slices.
+        """Take pairs of a tensor and its part of the vector. Yield them in batches that fit into
+        one bucket, each as two lists: this process's shards of the tensors, and of the parts.
         """
         import torch
 
@@ -269,13 +262,13 @@ class Tensors:
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
     ) -> None:
-        """Copy each slice of the vector into its tensor. With `rounds_alike`, all peers round to 16
+        """Copy each part of the vector into its tensor. With `rounds_alike`, all peers round to 16
         bits in the same direction (see `_for_rounding`).
         """
         import torch
 
         for targets, parts in self._own_batches(pairs):
-            # On the CPU, a group has a single tensor. Without rounding, it is copied directly.
+            # On the CPU, a batch has a single tensor. Without rounding, it is copied directly.
             if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
                 assign(targets[0], parts[0])
                 continue
@@ -338,7 +331,7 @@ class Tensors:
         return old if is_gathered else current
 
     def _find_paths(self, model: torch.nn.Module) -> None:
-        """Record where in the model each exchanged tensor is now. A tensor is recognized by its
+        """Note where in the model each exchanged tensor is now. A tensor is recognized by its
         identity, or else by its name.
         """
         known = {**self._parameters, **self._buffers}

@@ -1,14 +1,12 @@
-"""Defines `TrainedModel`, the part of a script's model that is exchanged. It grows if the script
-unfreezes layers later, as transfer learning does with the body of a model.
+"""Tracks which part of a script's model is exchanged. It grows if the script unfreezes layers.
 
-At each exchange of weights with other peers, `requires_grad` is checked again. A layer that was
-trained once stays in the exchange, because some scripts freeze and unfreeze layers in every step
-(GANs). A new tensor under a known name is not a new layer: it replaces the old tensor
-(`gossipd.script.model.tensors`).
+At each exchange, `requires_grad` is checked again. A layer that was trained once stays in the
+exchange, because some scripts freeze and unfreeze layers in every step (GANs). A new tensor under a
+known name is not a new layer: it replaces the old tensor.
 
-A newly unfrozen layer is trained for up to a round before it is exchanged. With secure aggregation,
+A newly unfrozen layer is trained for up to a turn before it is exchanged. With secure aggregation,
 other peers must not see these steps. So the layer is reset to its *originals*, the values that it
-had before these steps.
+had before them.
 """
 
 from __future__ import annotations
@@ -32,15 +30,12 @@ class TrainedModel:
     """The part of a script's model that is trained and exchanged, which may grow."""
 
     def __init__(self, model: Any, ranks: Ranks, *, shared: Any = (), personal: Any = ()) -> None:
-        """`shared` and `personal` are the arguments of `gossipd.attach`
-        (`gossipd.script.model.declarations`): frozen tensors that are exchanged too, and tensors
-        that may differ between peers. `ranks` stands for the script's processes. Raises Refused if
-        there is nothing to train, or if these arguments do not fit the model.
+        """`shared` and `personal` are the arguments of `gossipd.attach`. Raises Refused if there is
+        nothing to train, or if these arguments do not fit the model.
         """
         self.declared = Declarations(model, shared=shared, personal=personal)
         self._model = self.declared.model
         self._ranks = ranks
-        # Copies the exchanged values to and from the flat vector that peers average.
         self.weights: Weights = weights_of(self._model, ranks, say, self.declared.shared())
         self.declared.check(self.exchanged())
         self.modules = modules_of(self._model)

@@ -1,6 +1,6 @@
-"""Warns of tensors that a training script changes, but that are not exchanged with other peers.
-With such tensors, the peers end with different models. There is no warning for a tensor that the
-script has declared *personal*, which means that it may differ between peers.
+"""Warns of tensors that a script changes, but that are neither exchanged nor declared personal.
+
+With such tensors, the peers end with different models.
 
 Rules kept here:
 - such tensors are reported when they are found, and again at the end. The script goes on, because
@@ -74,7 +74,7 @@ class UnsharedWatcher:
         self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
-        # Record the first hashes of all tensors.
+        # Store the first hashes of all tensors.
         self._changed_tensors(hashes_all=True)
         listen_to_steps(self)
 
@@ -156,7 +156,7 @@ class UnsharedWatcher:
             is_large = tensor.numel() > CHUNK
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
-            # Of a sharded tensor, only this process's part is hashed.
+            # Of a sharded tensor, only this process's shard is hashed.
             exact_hash = TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
             current = dtype_and_shape, exact_hash
             self._hashes[name, number] = current

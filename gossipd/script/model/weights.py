@@ -1,6 +1,4 @@
-"""Converts the model that a training script passes to `gossipd.attach` into `Weights`: an object
-that copies the trained values to and from the flat vector that peers average.
-"""
+"""Converts the model that a script passes to `gossipd.attach` into `Weights`."""
 
 from __future__ import annotations
 
@@ -24,8 +22,7 @@ def weights_of(
     """Return the `Weights` of a torch module, of several modules, or of a dictionary of tensors or
     arrays. Raises Refused if there is nothing to train.
 
-    `ranks` stands for the script's processes, and `say` prints a warning. `shared` has the ids of
-    frozen tensors that are exchanged too.
+    `say` prints a warning. `shared` has the ids of frozen tensors that are exchanged too.
     """
     modules = modules_of(model)
     if not modules and isinstance(model, Mapping):

@@ -1,11 +1,8 @@
-"""Ends a script's turns after a fixed time, and scales their learning rate. This is for jobs that
-set `training.round_s`.
+"""Ends a script's turns after a fixed time (`training.round_s`), and scales their learning rate.
 
-A *turn* is the script's local training in one round. If turns end after a fixed time, fast peers
-take more steps than slow peers. So the daemon's *learner* process, which averages the models,
-scales each turn's change of the weights to a common number of steps (`learner.job.pace`). The
-learner also gives each turn a factor for the learning rate, which `RateScaler` or `StepScaler`
-applies.
+Fast peers then take more steps than slow peers. So the learner scales each turn's change of the
+weights to a common number of steps (`learner.job.pace`). It also gives each turn a factor for the
+learning rate, which `RateScaler` or `StepScaler` applies.
 
 Rules kept here:
 - a turn has at least one step. It gets a further step if that step is expected to end in time;
@@ -82,7 +79,8 @@ class RateScaler:
         self._optimizers = optimizers
         self._factor = 1.0
         self._hooked: list[Any] = []  # the optimizers that got the hooks at the turn's beginning
-        self._original_rates: list[tuple[dict[str, Any], Any]] = []  # by group, during a step
+        # During a step: each parameter group, with the script's own rate.
+        self._original_rates: list[tuple[dict[str, Any], Any]] = []
 
     def begin_turn(self, factor: float, parameters: Iterable[Any]) -> None:
         """Multiply the learning rate by `factor` from now on. The factor stays 1 unless all trained

@@ -1,16 +1,12 @@
-"""Quasi-global momentum for a training script: the network's algorithm `qg-dsgdm`.
+"""Quasi-global momentum for a script: the algorithm `qg-dsgdm`.
 
-The local steps of this algorithm are ordinary steps of torch's SGD with Nesterov momentum. Once a
-round, after the weights were mixed (averaged) with those of other peers, the optimizer's momentum m
-is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση. Here x and x⁺ are the weights at the beginnings of two
-successive rounds, and Ση is the sum of the learning rates between them. So the momentum follows the
-change of the mixed model, not the script's own data (Lin et al., ICML 2021).
+The local steps are ordinary steps of torch's SGD with Nesterov momentum. Once a round, after the
+mixing, the optimizer's momentum m is replaced: m ← (1−μ)m + μ(x − x⁺)/Ση. Here x and x⁺ are the
+weights at the beginnings of two successive rounds, and Ση is the sum of the learning rates between
+them. So the momentum follows the change of the mixed model, not the script's own data (Lin et al.,
+ICML 2021).
 
 x and m are used once a round, so they stay on the CPU: a GPU holds no more than without gossipd.
-
-A *round* is the script's local steps between two mixings. The caller calls `begin_round` at the
-start of each. A hook on each optimizer adds up Ση. `local_part` is this process's shard of a
-tensor, which is the whole tensor unless the model is sharded.
 """
 
 from __future__ import annotations
@@ -46,7 +42,7 @@ class QuasiGlobalMomentum:
                 "the new optimizer is not SGD with Nesterov momentum, as the job's algorithm"
                 " qg-dsgdm needs: the weights are still averaged, but its momentum stays its own"
             )
-        # For each optimizer and each of its groups: the sum of the learning rates in this round.
+        # For each optimizer and each of its parameter groups: this round's sum of learning rates.
         self._rate_sums: list[list[Any]] = [
             [0.0] * len(optimizer.param_groups) for optimizer in self._optimizers
         ]
@@ -77,7 +73,7 @@ class QuasiGlobalMomentum:
         with torch.no_grad():
             for optimizer, sums in zip(self._optimizers, self._rate_sums, strict=True):
                 for index, group in enumerate(optimizer.param_groups):
-                    # A group that was added after the last step has no sum yet.
+                    # A parameter group that was added after the last step has no sum yet.
                     rate_sum = float(sums[index]) if index < len(sums) else 0.0
                     for weight in group["params"]:
                         self._replace_momentum(weight, optimizer.state[weight], rate_sum, mu)
@@ -92,9 +88,9 @@ class QuasiGlobalMomentum:
         """Correct the weights at the end of a round that lasted a fixed time. In such a round,
         peers take different numbers of steps, and each step of this peer counts as `counts` steps.
 
-        The daemon scales the round's whole change of the weights. But the part of that change that
+        The learner scales the round's whole change of the weights. But the part of that change that
         m has caused must be equal at all peers. So the weights first move by −carry·Ση·m. The
-        daemon computes `carry`.
+        learner computes `carry`.
         """
         for optimizer, sums in zip(self._optimizers, self._rate_sums, strict=True):
             for group, rate_sum in zip(optimizer.param_groups, sums, strict=False):
@@ -102,7 +98,7 @@ class QuasiGlobalMomentum:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
                         add_to(local_part(weight), momentum, alpha=-carry * float(rate_sum))
-            # The daemon scales the change by `counts`, so Ση in the module's formula is scaled too.
+            # The learner scales the change by `counts`, so Ση is scaled too.
             sums[:] = [rate_sum * counts for rate_sum in sums]
 
     def _replace_momentum(
@@ -135,7 +131,7 @@ class QuasiGlobalMomentum:
         local_part(state["momentum_buffer"]).copy_(momentum)
 
     def _add_rates(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
-        """The hook before each step: add each group's learning rate to its sum Ση."""
+        """The hook before each step: add each parameter group's learning rate to its sum Ση."""
         if optimizer not in self._optimizers:  # the script has replaced it
             return
         index = self._optimizers.index(optimizer)

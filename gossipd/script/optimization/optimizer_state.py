@@ -1,12 +1,6 @@
-"""Reads, changes and copies the state of a training script's optimizers, whichever library has made
-them. gossipd needs this to undo steps that have harmed the model (`gossipd.script.guard.recovery`).
+"""Reads, changes and copies the state of a script's optimizers, whichever library has made them.
 
-A *wrapper* is a subclass of Tensor that keeps its values in other tensors, such as quantized ones.
-`plain` returns a tensor's values as a `torch.Tensor`, which is a copy only for a wrapper.
-`local_part` returns this process's shard of a tensor. `is_ordinary` is true for a dense tensor of
-real numbers.
-
-Rules kept here:
+The guard needs this to undo steps. Rules kept here:
 - a subclass of Tensor, such as torchao's, may support only the operations that its library needs.
   So its values are changed in a plain copy, and written back (`gossipd.script.subclasses`);
 - bitsandbytes stores 8-bit codes, and a scale for each block of codes. This module treats the
@@ -62,7 +56,7 @@ def weight_states(optimizers: Iterable[Any]) -> Iterator[WeightState]:
 
 
 def dense_tensors(entries: dict[str, Any]) -> dict[str, Tensor]:
-    """Return this process's parts of the dense tensors in a state, without the empty ones."""
+    """Return this process's shards of the dense tensors in a state, without the empty ones."""
     import torch
 
     parts = {
@@ -83,7 +77,7 @@ def drop_momentum(optimizers: Iterable[Any]) -> None:
 
 @contextlib.contextmanager
 def editing(tensor: Tensor) -> Iterator[Tensor]:
-    """Yield a tensor's values, to be changed in place."""
+    """Yield a tensor's values, to be changed in place, even if the tensor is quantized."""
     values = plain(tensor)
     yield values
     if is_wrapper(tensor):
@@ -106,7 +100,7 @@ class ExactCopy:
 
     @classmethod
     def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
-        """Copy many tensors. They are copied in large groups, so that the CPU seldom waits for the
+        """Copy many tensors. They are copied in large buckets, so that the CPU seldom waits for the
         device.
         """
         stored = [_stored_parts(tensor) for tensor in tensors]
@@ -119,7 +113,7 @@ class ExactCopy:
             if is_ordinary(part) and not is_wrapper(part)
         )
         copies = {key: values.clone() for values, key in on_host(dense, MAX_VALUES // 4)}
-        # A tensor with a part that could not be moved in a group is copied by itself.
+        # A tensor with a part that could not be moved in a bucket is copied by itself.
         return [
             cls([copies[id(part)] for part in parts])
             if all(id(part) in copies for part in parts)

@@ -1,17 +1,14 @@
-"""Tells a script that a scheduler, such as Slurm, is stopping it (*preemption*).
+"""Tells a script that a scheduler, such as Slurm, is preempting it.
 
-The scheduler signals the *launcher*, which is the command `gossipd run` (`cli.launcher`).
-
-gossipd installs no signal handler in the script, because the handlers belong to the script's
-author. Instead, the launcher creates a marker file before it passes a signal on. The file's path is
-in an environment variable, which also reaches the workers of torchrun.
+The scheduler signals the launcher (`cli.launcher`). gossipd installs no signal handler in the
+script, because the handlers belong to the script's author. Instead, the launcher creates a marker
+file before it passes a signal on. The file's path is in an environment variable, which also reaches
+the workers of torchrun.
 
 A preempted script follows two rules:
-- a preempted script does not wait for other peers: they may have left, and the script has little
-  time to save its state;
-- a preempted script never tells its daemon that its training has ended, whatever its exit code. The
-  job would end for good once all scripts have said so. `gossipd.script.transport.connection` drops
-  that message if `is_preempted` is true.
+- it does not wait for other peers: they may have left, and it has little time to save its state;
+- it never tells its daemon that its training has ended, whatever its exit code. The job would end
+  for good once all scripts have said so. `Connection.send` drops that message.
 """
 
 from __future__ import annotations

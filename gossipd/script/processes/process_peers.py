@@ -1,9 +1,8 @@
-"""Keeps track of the `gossipd.Peer` objects of this process, and ends them when the process exits.
-`gossipd.attach` creates a peer, which connects a training script to its daemon. Each thread has at
-most one peer for each daemon.
+"""Keeps track of the `gossipd.Peer` objects of this process, and ends them when it exits.
 
 Rules kept here:
-- a second `attach`, such as a notebook's cell that runs again, replaces the first peer;
+- each thread has at most one peer for each daemon. A second `attach`, such as a notebook's cell
+  that runs again, replaces the first peer;
 - if the process ends without an error, its peers tell their daemons that the training is complete.
   After an error, the daemons wait for another script;
 - an exit status other than 0 is an error. `atexit` cannot see it, so `sys.exit` is wrapped.

@@ -1,14 +1,11 @@
 """Lets several processes that train one model together (torch.distributed) act as one peer.
 
-A process is also called a *rank*, and the *first* process is rank 0. The *learner* is the daemon's
-process that mixes the script's weights with those of other peers.
-
 Rules kept here:
 - only the first process is connected to the learner. It broadcasts each message that it receives,
   so that all processes do the same collective operations in the same order;
-- these broadcasts use a separate gloo group without a time limit, because a peer may wait for
-  hours. Tensors on the CPU use that group too, because NCCL accepts no CPU tensors. All `Peer`
-  objects of a process share the group, and it ends with the script's default group;
+- these broadcasts use a separate gloo process group without a time limit, because a peer may wait
+  for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer` objects
+  of a process share it, and it ends with the script's default process group;
 - every process receives each whole tensor, and cuts out its own shard: with tensor parallelism, the
   mesh of a tensor need not contain the first process;
 - tensors of DDP are equal in all processes, and tensors of FSDP2 (DTensor) are sharded. FSDP1 gives
@@ -41,7 +38,7 @@ SPLIT_MODEL = (
     " whole model in each process, with DDP, FSDP2 or DTensor's tensor parallelism"
 )
 
-# gossipd's group for each default group. torch keeps both until `destroy_process_group`.
+# gossipd's process group for each default one. torch keeps both until `destroy_process_group`.
 _groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 
 
@@ -71,7 +68,7 @@ class Ranks:
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
     ) -> None:
-        """Raise Refused in all processes unless each has its part of all exchanged tensors."""
+        """Raise Refused in all processes unless each has its shard of all exchanged tensors."""
 
     def gathered(self, tensor: torch.Tensor) -> torch.Tensor:
         """Return the complete tensor, which is gathered if it is sharded."""

@@ -1,5 +1,4 @@
-"""Lets `gossipd.config` read and set hyperparameters in a training script's argparse namespace, as
-in `gossipd.config(args, "lr", "epochs")`.
+"""Lets `gossipd.config(args, "lr", "epochs")` read and set values in an argparse namespace.
 
 All peers use the same values for the arguments that the call names. The other arguments are not
 shared, because they may be paths or differ between machines.
@@ -57,7 +56,6 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
         data_dir = rest.pop(0)
     if not rest:
         return Positional(data_dir, None, {})
-    # The rest must be an object with attributes, followed by at least one name.
     namespace, *keys = rest
     if not hasattr(namespace, "__dict__") or isinstance(namespace, Mapping):
         raise TypeError(
@@ -66,8 +64,7 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
         )
     if not keys or not all(isinstance(key, str) for key in keys):
         raise TypeError(f"gossipd.config: name the arguments that all owners share, as in {USAGE}")
-    # Each name must be an attribute of the namespace. Its value must not be None, because the
-    # value's type decides how `--set` and the other peers' values are read.
+    # No value may be None, because its type decides how `--set` and the leader's value are read.
     known = vars(namespace)
     for key in keys:
         if key not in known:

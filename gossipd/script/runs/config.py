@@ -1,12 +1,7 @@
-"""Implements `gossipd.config`, which gives a script the hyperparameters of its experiment. An
-*experiment* is all runs of a script with one set of such values.
+"""Implements `gossipd.config`, which gives a script the hyperparameters of its experiment.
 
-The *leader* is the peer that has submitted the job, usually the network's founder. The defaults in
-the leader's script, and its flags `gossipd run --set`, give the values. The script of every other
-peer is a *follower*, and gets the values from the job.
-
-A *run* is one training of the job. A script *attaches* when it calls `gossipd.attach`, which
-connects it to its daemon. The daemon numbers the experiments from 1.
+The defaults in the leader's script, and its flags `gossipd run --set`, give the values. A follower
+gets them from the job. The daemon numbers the experiments from 1.
 
 Rules kept here:
 - a script gets values only under the keys that it declares, and of its defaults' types;
@@ -258,7 +253,6 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
     """Return the answer of `script.config` once there are values; None without a daemon."""
     waiting = Waiting()
     while True:
-        # Stop waiting if a scheduler has told this script to end.
         refuse_if_preempted()
         try:
             params = {"values": flag_values, "fresh_after": fresh_after()}
@@ -280,7 +274,7 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
 
 
 def _check_followed(values: Config, declared: Config) -> None:
-    """Raise Refused unless the script declares each of the founder's values, with its type."""
+    """Raise Refused unless the script declares each of the leader's values, with its type."""
     for key, value in values.items():
         shown = config_in_words({key: value})
         if key not in declared:

@@ -1,9 +1,7 @@
-"""Checks and formats the *config* of a run: the hyperparameters that `gossipd.config` gives to a
-script. Scripts, daemons and the checks of a job share these rules.
+"""Checks and formats a run's config. Scripts, daemons and the checks of a job share these rules.
 
-A *run* is one training of a job. Its config is sent inside the job, from the leader (the peer that
-has submitted the job) to the script of every other peer. So a config holds only numbers, truth
-values and short texts, and never anything that could be executed.
+The config travels inside the job, from the leader to the script of every other peer. So it holds
+only numbers, truth values and short texts, and never anything that could be executed.
 """
 
 from __future__ import annotations

@@ -1,13 +1,4 @@
-"""Connects a training script to its learner: waits until the learner listens, and performs the
-handshake. `gossipd.attach` calls this.
-
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. The
-script sends a *hello*, and the learner answers with a *welcome* and shared memory
-(`gossipd.script.transport.handshake`). An `Attachment` holds the result.
-
-A *run* is one training of a job, and a *turn* is the script's local training in one round. A
-`Target` is the address of the daemon's control API.
-"""
+"""Connects a script to its learner: waits until the learner listens, and performs the handshake."""
 
 from __future__ import annotations
 
@@ -113,8 +104,7 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
-    # A *segment* is one block of the shared memory, and `channel.segments` has their descriptors.
-    # Daemons up to release 0.5.0 do not name them, so the names follow from their fixed order.
+    # Daemons up to 0.5.0 do not name the segments, so the names follow from their fixed order.
     names = welcome.segment_names or released_names(
         has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
     )

@@ -1,5 +1,8 @@
-"""Recognizes credentials in a script's config, so that gossipd asks before it sends one, and shows
-it in no export, page or log. The config itself keeps them, because they identify its run."""
+"""Recognizes credentials in a script's config.
+
+gossipd asks before it sends one, and shows it in no export, page or log. The config itself keeps
+them, because they identify its run.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Prints warnings about the end of a job in a training script's terminal, so that the script's
-owner saves the model in time.
+"""Warns in a script's terminal of the job's end, so that the owner saves the model in time.
 
-After the job's last round, all peers have the same model, the *joint model*. Each further step of
-the script changes its copy of that model. In a job that goes *by the clock*, a round lasts a fixed
-time, so the number of steps is not known in advance.
+After the last round, the script has the joint model, and each further step changes it. With rounds
+by the clock, the number of steps is not known in advance.
 """
 
 from __future__ import annotations
@@ -29,7 +27,7 @@ class EndWarnings:
         self._is_enabled = is_enabled
 
     def on_attached(self, wanted_steps: int, *, steps_left: int, is_by_clock: bool) -> None:
-        """Warn if the job may end before the steps that the script plans."""
+        """Warn if the job may end before the steps that the script wants to take."""
         if not self._is_enabled:
             return
         if is_by_clock:

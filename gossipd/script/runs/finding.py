@@ -1,13 +1,7 @@
 """Asks the daemon to which run a script should attach, and submits that run if it is new.
 
-A *run* is one training of a job. An *experiment* is all runs with one *config*, the hyperparameters
-from `gossipd.config`. The *leader* is the peer that has submitted the job. Only the leader's script
-submits runs; the other scripts *follow*. The *learner* is the daemon's process to which the script
-attaches, with a *hello* message that the learner answers with a *welcome*.
-
-The daemon makes the decision, in `daemon.job.scripts.finding`. A *plain* script has neither a
-config nor a name for its run. It attaches to the current job, so it also works with an older daemon
-that knows no named runs.
+The daemon decides, in `daemon.job.scripts.finding`. A plain script attaches to the current job, so
+it also works with an older daemon that knows no named runs.
 """
 
 from __future__ import annotations
@@ -98,8 +92,9 @@ class RunRequest:
     """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
 
     def __init__(self, target: Target, name: str, fitter: JobFitter, ranks: Ranks) -> None:
-        """`name` is the script's name for the run, or ''. `fitter` fits a new run's length to the
-        script. All processes of the script (`ranks`) call this. Raises Refused.
+        """`name` is the script's name for the run, or ''. All processes call this.
+
+        Raises Refused.
         """
         self.welcome: Welcome | None = None
         """The last welcome that the script has got."""
@@ -107,8 +102,6 @@ class RunRequest:
         self._target = target
         self._name = name
         self._fitter = fitter
-        # What the script has declared with `gossipd.config`. Its `followed` is the number of the
-        # leader's experiment from which the `values` came, or 0 if they are the script's own.
         self._declared = declared_config()
         self._is_plain = not (name or self._declared.values)
         # The number of the experiment to which the script belongs; None while that is unknown.
@@ -118,7 +111,6 @@ class RunRequest:
         # `set_texts` has the values of the flag --set, which need a config to apply to.
         if set_texts() and not self._declared.values and not self._declared.followed:
             raise wrong_flag(NO_CONFIG)
-        # Every process compares its config with the first process's config.
         if not ranks.all(ranks.share(config) == config):
             raise Refused(OTHER_CONFIGS)
         last_config, last_name = _history.last.get(self.socket, ("", ""))
@@ -177,7 +169,7 @@ class RunRequest:
             self._fitter.explain()
 
     def _attach_to_current_job(self, hello: Hello) -> Location:
-        """Let a plain script attach to the current job, after it has fitted that to its plan."""
+        """Let a plain script attach to the current job, after it has fitted that to itself."""
         self._fitter.fit_current(hello.why_uncorrected or "")
         return Location()
 

@@ -1,7 +1,7 @@
 """Warns a script, right after `attach`, if it has got an old model where it may expect a new one.
 
-A *run* is one training of a job. A script that attaches to a run that exists already gets that
-run's stored model. This surprises a user who starts a script again, or trains several folds.
+A script that attaches to an existing run gets that run's stored model. This surprises a user who
+starts a script again, or trains several folds.
 """
 
 from __future__ import annotations
@@ -60,7 +60,6 @@ def check_first_model(
     `optimizer` has the script's settings by name, and `is_finished` is true if the run has ended.
     Raises Refused if the thread attaches a second model to a finished run.
     """
-    # `request` names the run that the script has asked for. Its `welcome` is the daemon's answer.
     assert request.welcome is not None
     key = (request.socket, request.welcome.run)
     is_second_model = key in _attached.runs and not _attached.is_last_model(model)

@@ -1,26 +1,19 @@
-"""Adapts the job of a new run to the training script, and explains that job to the script's owner.
+"""Fits the template of a new run to the script, and explains the resulting job to the owner.
 
-Terms:
-- a *run* is one training of a job. The *leader* is the peer that has submitted the job;
-- a job's *length* is its `training.rounds` and `training.local_steps`;
-- a *plan* is what the script decides about the job, above all its length;
-- a job *as written* has only the keys of the length that its owner has set. The other keys of the
-  length are missing from its table [training].
+The run length is `training.rounds` and `training.local_steps`. A template (`written`) has only
+those of the two keys that its owner has set. For example, a template leaves both open, so the job
+has the default of 100 rounds of 10 steps. The leader's script wants 2,505 steps. The fitted job
+then has 250 rounds of 10 steps, and the last 5 steps are dropped.
 
-Example: a job leaves its length open, so it has the default of 100 rounds of 10 steps. The leader's
-script plans 2,505 steps. The plan is then 250 rounds of 10 steps, and the last 5 steps are dropped.
-
-The script says how many steps it trains. If the job names no algorithm, the daemon chooses one. For
-that it needs to know whether the script's gradients can be corrected, as SCAFFOLD does, and whether
-the script knows its number of records (`samples`). For a Flower client, peers are weighted by their
-numbers of records, as in FedAvg.
+If the template names no algorithm, the daemon chooses one. For that it needs to know whether the
+script's gradients can be corrected, and whether the script knows its number of records (`samples`).
 
 Rules kept here:
 - only the leader changes the job, and only before the first round;
-- a plan is made from the job as written, never from an earlier plan;
+- a fit starts from the template, never from an earlier fit;
 - a job whose `training.rounds` differs from the default keeps its rounds. A job with the default
   value leaves the length to the script, because programs write the default into complete tables;
-- if the script's steps do not decide the run's length, the owner is told why.
+- if the script's steps do not decide the run length, the owner is told why.
 """
 
 from __future__ import annotations
@@ -81,8 +74,8 @@ class _ScriptJob:
 
     @property
     def keeps_written_length(self) -> bool:
-        """Whether the daemon stores the written length apart from the plan. Such a daemon also
-        ignores a plan that comes after the first round.
+        """Whether the daemon stores the written length apart from the fit. Such a daemon also
+        ignores a fit that comes after the first round.
         """
         return self.written_length is not None
 
@@ -95,11 +88,11 @@ class _ScriptJob:
 
     @property
     def may_change(self) -> bool:
-        """Whether this peer may submit a plan for the job. A run of a numbered experiment (see
-        `gossipd.config`) got its plan when it was submitted, in `JobFitter.submit`.
+        """Whether this peer may submit a fit of the job. A run of a numbered experiment (see
+        `gossipd.config`) was fitted when it was submitted, in `JobFitter.submit`.
         """
         is_fitted = bool(self.settings.get("experiment", {}).get("number"))
-        # An older daemon would accept a late plan and restart the run. So with such a daemon, this
+        # An older daemon would accept a late fit and restart the run. So with such a daemon, this
         # peer checks for itself that no round has been trained.
         return self.is_own and not is_fitted and (self.keeps_written_length or not self.has_rounds)
 
@@ -133,19 +126,19 @@ class JobFitter:
     ) -> None:
         """Describe the script.
 
-        - `steps`: the optimizer steps that the script plans, or 0 if that is unknown;
+        - `steps`: the optimizer steps that the script wants to take, or 0 if that is unknown;
         - `has_samples`: whether the script's number of records is known;
         - `passes_samples`: whether the script itself has passed that number. It is false if a
           Trainer's callback has counted the records;
-        - `fit_job`: a function that gets the job as written, and returns the planned job. If it is
-          given, it decides the length in place of `steps`.
+        - `fit_job`: a function that gets the template, and returns the fitted job. If it is given,
+          it decides the length in place of `steps`.
         """
         self._fit_job = fit_job
         self._target = target
         self.steps = steps
         self._has_samples = has_samples
         self._passes_samples = passes_samples
-        # The id of the last run for which this script has made a plan, so that it makes only one.
+        # The id of the last run that this script has fitted, so that it fits each only once.
         self._fitted_run = ""
         self._explained: set[str] = set()  # the lines that `explain` has printed
 
@@ -172,13 +165,13 @@ class JobFitter:
             kept = "length" if has_other_length else "algorithm"
             say(f"the run keeps the {kept} of its job: {error}")
             return
-        # A daemon that ignores a late plan answers with the id of the unchanged run.
+        # A daemon that ignores a late fit answers with the id of the unchanged run.
         is_too_late = job.keeps_written_length and self._fitted_run == job.run
         if has_other_length and not is_too_late:
             self._announce_length(written, fitted)
 
     def submit(self, job: JobTable, *, replaces: str, uncorrected: str) -> None:
-        """Begin a new run of `job` with the script's plan, in place of the run `replaces`. Raises
+        """Begin a new run of `job`, fitted to the script, in place of the run `replaces`. Raises
         ControlError or Refused."""
         current = _script_job(self._target)
         written = current.as_written(job)
@@ -197,7 +190,7 @@ class JobFitter:
             raise Refused(OLD_FOR_SECOND_FRESH)
 
     def fitted(self, written: JobTable) -> JobTable:
-        """Apply this script's plan to a job as written. The result has all keys of the length."""
+        """Fit a template to this script. The result has all keys of the length."""
         if self._fit_job is not None:
             return self._fit_job(written)
         length = _length_of(written)
@@ -222,7 +215,7 @@ class JobFitter:
             text += ", as the script plans"
             if rest := self.steps % local_steps:
                 text += f"; the last {rest} of its {self.steps} steps fill no round"
-        # Name each value of the job file that the plan has overridden.
+        # Name each value of the job file that the fit has overridden.
         if (written_steps := written["training"].get("local_steps", local_steps)) != local_steps:
             text += (
                 f"; the job's training.local_steps = {written_steps} is more than that, and ignored"
@@ -233,7 +226,7 @@ class JobFitter:
 
     def name_ignored_steps(self, *, rounds: int, run_steps: int) -> None:
         """Tell the owner why the run, with its `rounds` rounds and `run_steps` steps, is not as
-        long as the script plans.
+        long as the script wants.
         """
         # A difference of less than one round needs no explanation.
         if not (self.steps and rounds) or 0 <= self.steps - run_steps < run_steps // rounds:
@@ -342,8 +335,7 @@ def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
 
 def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
     """Return the job with `rounds` rounds (unless that is 0) of one step each. Values that the
-    owner has set are kept. So are the steps of a job with a `delay`, the number of steps that
-    peers take while their models are exchanged.
+    owner has set are kept. So are the steps of a job with an overlap (`delay`).
     """
     training = written["training"]
     length = _length_of(written)
@@ -355,7 +347,7 @@ def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
 
 
 def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
-    """Return a `job` as it was written, with the plan that `fit_to_flower` would give it."""
+    """Return the template `job`, fitted as `fit_to_flower` would fit it."""
     fitted = _with_one_step_a_round(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
@@ -363,8 +355,7 @@ def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
         fitted["algorithm"] = algorithm | {"weighting": "samples"}
-    # The job's table [plan] is another kind of plan: compression and overlap on slow connections.
-    # An empty table leaves that to gossipd, whose compression needs many short rounds.
+    # An empty table [plan] leaves the plan to gossipd, whose compression needs many short rounds.
     if job.get("plan") == {}:
         fitted["plan"] = {"auto": False}
     return fitted

@@ -1,17 +1,10 @@
 """Keeps a script's connection to its learner, which may be lost and made again.
 
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. An
-*attachment* is one connection with its shared memory. It begins with the learner's *welcome*
-message.
-
 Rules kept here:
-- if the script has several processes (`gossipd.script.processes.ranks`), only the first process is
-  connected. When all processes wait for a message, the first process broadcasts that message;
+- if the script has several processes, only the first is connected. When all of them wait for a
+  message, it broadcasts that message;
 - sending never fails: a closed connection is noticed by `receive`;
 - a script that its daemon has started ends with that daemon.
-
-A *turn* is the script's local training in one round. A *private* script trains with differential
-privacy.
 """
 
 from __future__ import annotations

@@ -1,11 +1,7 @@
-"""Defines the first two messages between a training script and its learner: the script's *hello*,
-and the learner's *welcome*. The *learner* is the daemon's process that mixes the script's weights
-with those of other peers.
+"""Defines the first two messages of a connection: the script's hello, and the learner's welcome.
 
 The two ends may come from different releases. So a key that the reader does not know is ignored,
 and a missing key gives the field's default. Only this module knows the keys of these messages.
-
-A *turn* is the script's local training in one round. A *run* is one training of a job.
 """
 
 from __future__ import annotations
@@ -73,7 +69,7 @@ class Hello:
     # Whether the script understands `Welcome.segment_names`.
     reads_segment_names: bool = False
     follows_plans: bool = False
-    """Whether the script can take turns of several rounds, with a delay that changes."""
+    """Whether the script can take turns of several rounds, with an overlap that changes."""
     # Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs.
     has_nesterov_momentum: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)
@@ -103,14 +99,12 @@ class Welcome:
     needs_initial_weights: bool
     """Whether the script has to write its weights first, and then send `ready`."""
     segment_names: tuple[str, ...] = ()
-    """The names of the blocks of shared memory, in the order of their file descriptors
-    (`gossipd.script.transport.segments`). Older daemons send no names.
-    """
+    """The segments' names, in the order of their file descriptors. Older daemons send none."""
     has_guard: bool = False
     """Whether the learner checks each turn for harm. It then needs the `sizes` of each turn, and
     may send `undo` (`gossipd.script.protocol`).
     """
-    # Whether the job's algorithm is SCAFFOLD, which adds a correction to the gradients.
+    # Whether the job's algorithm is `scaffold`.
     corrects_gradients: bool = False
     has_secure_aggregation: bool = False
     run: str = ""

@@ -1,9 +1,4 @@
-"""Defines the learner's messages to a script as dataclasses.
-
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. `gossipd.script.protocol` describes the order of
-the messages.
-"""
+"""The learner's messages to a script, as dataclasses. `gossipd.script.protocol` has their order."""
 
 from __future__ import annotations
 
@@ -20,9 +15,8 @@ class Turn:
     - `round`: the round with which the turn begins, from 1;
     - `rounds`: the number of rounds in the whole run;
     - `steps`: the optimizer steps in one round;
-    - `delay`: the steps that the script takes after this turn before it loads the mixed model;
-    - `span`: the number of rounds in this turn, if gossipd plans the exchanges for a slow
-      connection; 0 for an ordinary turn of one round;
+    - `delay`: the steps of the overlap that follows this turn;
+    - `span`: with a plan, the number of rounds in this turn; 0 for an ordinary turn of one round;
     - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
     - `clip`: with differential privacy, the clipping norm; else 0;
     - `mu`: if above 0, first blend the mixed model's last move into the optimizer's momentum, with

@@ -1,9 +1,7 @@
-"""Maps the memory that a training script shares with its learner. A *segment* is one block of it,
-with one purpose. The *learner* is the daemon's process that mixes the script's weights with those
-of other peers. A *turn* is the script's local training in one round.
+"""Maps the segments that a script shares with its learner.
 
-The learner creates the segments, and lists their names in its first message. Each segment has four
-bytes for each value of the model; pages that are never touched take no memory.
+The learner creates them, and lists their names in its welcome. Each has four bytes for each value
+of the model; pages that are never touched take no memory.
 
 Releases up to 0.5.0 know at most two segments, and identify them by their position
 (`released_names`). They have no segment `correction`, and put the correction into `gradient` when a
@@ -34,12 +32,10 @@ class Segments:
     At all other times, the learner may write them.
     """
     sent: memoryview | None = None
-    """`model` as the script has seen it last, float32 [dimension]. It is needed only if the script
-    may go on training while its weights are mixed.
-    """
+    """`model` as the script has seen it last, float32 [dimension]. Only an overlap needs it."""
     correction: memoryview | None = None
-    """From the learner to the script, bfloat16 [2, trained]: the algorithm SCAFFOLD's correction of
-    the gradients, and its shift of the weights. The learner writes it only between turns.
+    """From the learner to the script, bfloat16 [2, trained]: the correction and the lookahead. The
+    learner writes it only between turns.
     """
     gradient: memoryview | None = None
     """From the script to the learner, float32 [trained]: a turn's mean gradient. The script writes
@@ -60,8 +56,8 @@ class Segments:
 
 
 def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
-    """List the segments that a job needs. `has_delay` is true if the script may train while its
-    weights are mixed, and `corrects` is true if the algorithm corrects gradients.
+    """List the segments that a job needs. `has_delay` is true if the script may have an overlap,
+    and `corrects` is true if the algorithm corrects gradients.
     """
     names = ["model"]
     if has_delay:

@@ -1,33 +1,13 @@
-"""Drive a script's state machine (`gossipd.script.turns.turn_state`): feed it the learner's
-messages and the script's steps, and perform its effects.
-
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. At its end, the script *offers* its weights. The
-*lag* is the steps that the script takes while its weights are being mixed. A *plan* makes turns
-longer, or overlaps them with the exchange, on slow connections.
-
-The state machine's `Phase` says where the script is. It is TRAINING during a turn. It is OFFERING
-until the learner asks for a `Snapshot` of the weights, or for an `Undo` of the turn. It is then
-EXCHANGING, which includes the lag, until the next `Turn` comes. Without a learner, it is DETACHED.
-ENDING, ENDED and LEFT follow its last turn.
-
-`Script` names the events that the script causes, and `Do` the effects that carry no data.
-
-The *guard* discards steps that have wrecked the model (`gossipd.script.guard.outliers`). It may
-extend a turn by a few steps to decide. These steps are *borrowed* from the next turn, which is
-shorter by as many.
-
-`gossipd.script.turns.step_counter` decides when a turn is over, `gossipd.script.turns.local_steps`
-reports on its steps, and `gossipd.script.turns.handover` moves the weights.
+"""Drives the machine of `turn_state` with the learner's messages and the script's steps.
 
 Rules kept here:
 - between exchanges, a step only updates counters and polls for messages;
-- if the script has several processes (`gossipd.script.processes.ranks`), they read messages only
-  where all of them wait, so that they stay synchronized;
+- if the script has several processes, they read messages only where all of them wait, so that they
+  stay synchronized;
 - a script that has lost its learner trains on, and tries to attach again after each turn;
-- a *private* script (with differential privacy) takes only the steps of its turns, because the
-  daemon has counted only these in the privacy budget. So it has no lag, and waits for a learner
-  that it has lost.
+- a script with differential privacy takes only the steps of its turns, because the daemon has
+  counted only these in the privacy budget. So it has no overlap, and waits for a learner that it
+  has lost.
 """
 
 from __future__ import annotations
@@ -105,14 +85,8 @@ class Turns:
         end_warnings: EndWarnings,
         on_left: Callable[[], None],
     ) -> None:
-        """`connection` leads to the learner; an *attachment* is one session on it. `ranks` stands
-        for the script's processes. `on_left` is called when the job is finished, or the script has
-        left it for good.
-        """
-        # Collects the turn's losses, metrics and times, which the learner gets with the offer.
+        """`on_left` is called when the job is finished, or the script has left it for good."""
         self.local = LocalSteps(handover, optimizers, ranks)
-        # The counters of the current turn: `taken` has the steps since the last offer, `per_turn`
-        # is the turn's planned length, and `per_round` is the length of one round.
         self.steps = self.local.steps
         self._state = State()
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
@@ -127,7 +101,7 @@ class Turns:
         # Whether a plan makes the current turn differ from a plain round.
         self._is_planned_turn = False
         self._is_shared_joint: bool | None = False  # as the learner has said last
-        self._shows_shared_model = False  # during an evaluation that leaves out the lag
+        self._shows_shared_model = False  # during an evaluation that leaves out the overlap
         self._dropped_steps = 0  # those of this turn that a replaced model has undone
         self._last_steps_done = 0
         self._polled_at = time.monotonic()
@@ -152,7 +126,7 @@ class Turns:
     def after_step(self) -> None:
         """Answer the learner, and offer the weights at the end of a turn."""
         self.local.after_step()
-        # Block if the script may take no further step, for example because its lag is used up.
+        # Block if the script may take no further step, for example because its overlap is over.
         # Otherwise only handle the messages that have arrived.
         if self._state.must_wait(self.steps.taken):
             self._wait_for_learner()
@@ -179,7 +153,7 @@ class Turns:
         next turn.
         """
         self.steps.taken = self.steps.per_turn
-        self._handle(Script.WAITS)  # sets the lag to 0, so `_offer` blocks until the next turn
+        self._handle(Script.WAITS)  # no overlap, so `_offer` blocks until the next turn
         self._handover.after_turn()
         self._offer(samples=samples)
 
@@ -208,7 +182,7 @@ class Turns:
         # processes cannot load the mixed model that the next turn would need.
         is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
         skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
-        # The steps of a lag belong to the next turn, so that turn is needed to offer them.
+        # The steps of an overlap belong to the next turn, so that turn is needed to offer them.
         if not skips_last_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
@@ -289,9 +263,7 @@ class Turns:
             self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
     def warn_if_run_is_shorter(self, wanted_steps: int) -> None:
-        """Warn at the beginning if the job ends before the `wanted_steps` that the script itself
-        wants to take. This is not the plan for slow connections.
-        """
+        """Warn at the beginning if the job ends before the script's `wanted_steps`."""
         if wanted_steps and not self._peer.finished:
             self._end_warnings.on_attached(
                 wanted_steps,
@@ -382,9 +354,7 @@ class Turns:
                     "written", gradient=has_gradient, optimizer=self._handover.optimizer_kind
                 )
             case Apply(changed, keeps_steps):
-                # `changed` has the ranges of the vector that the mixing has changed. None means
-                # that the whole model is replaced.
-                if changed is None:
+                if changed is None:  # the whole model is replaced
                     self.local.forget_model()
                     self._dropped_steps = self.steps.taken
                 self._handover.apply(self._attachment, changed, keeps_steps=keeps_steps)
@@ -417,7 +387,7 @@ class Turns:
 
     def _evaluate(self) -> Message:
         """Evaluate the mixed model of the round, which is the model that an export would have.
-        Steps that the script has taken during the lag are left out.
+        Steps that the script has taken during the overlap are left out.
         """
         if self._state.phase is not Phase.EXCHANGING or not self.steps.taken:
             return self._evaluations.answer_together()
@@ -436,12 +406,9 @@ class Turns:
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds
         self._peer.steps = turn.rounds * turn.steps
-        # `turn.steps` is the number of steps in one round. `turn.span` is the number of rounds that
-        # a planned turn covers, and 0 without a plan. `turn.seconds` is set if rounds end after a
-        # fixed time.
         has_plan = turn.span > 0 and not turn.seconds
-        # A plan matters only if the turn differs from a plain round: it is longer, it has a lag
-        # after it, or it begins with the steps of the previous lag.
+        # A plan matters only if the turn differs from a plain round: it is longer, an overlap
+        # follows it, or it begins with the steps of the previous overlap.
         self._is_planned_turn = has_plan and (
             turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
         )
@@ -452,7 +419,7 @@ class Turns:
         self.local.begin_turn(self._attachment, turn)
         self._update_peer_round()
         if self._privately is not None:
-            # Set the lag to 0, because daemons of release 0.1.0 give even a private script a lag.
+            # Set the overlap to 0, because daemons of 0.1.0 give even a private script one.
             self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
@@ -477,7 +444,7 @@ class Turns:
             f"layers were unfrozen: all that is trained takes part from round {self._peer.round} on"
         )
         # Attaching begins the turn anew. With a plan, the script has taken some of the turn's steps
-        # during the lag. Count them as borrowed, or they would be taken twice.
+        # during the overlap. Count them as borrowed, or they would be taken twice.
         overlap_steps = self.steps.position_in_turn() if self._is_planned_turn else 0
         self._handle(Script.GREW)  # disconnects and attaches again, with a longer shared vector
         if self._is_attached:

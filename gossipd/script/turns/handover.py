@@ -1,31 +1,15 @@
-"""Moves weights between a script and its learner: `snapshot` writes the script's weights to shared
-memory, and `apply` loads the mixed ones.
-
-Terms:
-- the *learner* is the daemon's process that mixes the script's weights with those of other peers;
-- an *attachment* is the connection to the learner, with the shared memory. The blocks of that
-  memory are called *segments* (`gossipd.script.transport.segments`);
-- a *turn* is the script's local training in one round;
-- the *lag* is the steps that the script takes while its weights are being mixed;
-- the *guard* discards steps that have made the model worse (`gossipd.script.guard.outliers`);
-- the *correction* is the term that the algorithm SCAFFOLD adds to each gradient
-  (`gossipd.script.correction.gradients`).
-
-The segment `model` holds the weights, `sent` a copy of them from before the mixing, `gradient` the
-turn's mean gradient, and `correction` the correction. If the script has several processes, only the
-first has the segments; in the others, `attachment.segments` is None. `attachment.welcome` is the
-learner's first message, and says which features the job uses.
+"""Moves weights between a script and the segments that it shares with its learner.
 
 A turn calls `take_correction` at its start, `after_step` after each step, and `are_finite` and
 `measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
 turn. `apply` loads the mixed model in one of two ways:
-- without a lag, the script has waited, and the mixed model replaces its weights;
-- with a lag, the script has trained on. It adds `model` − `sent` to its weights, which keeps these
-  steps. The segment `sent` is used only from the first call of `expect_overlap` on.
+- without an overlap, the script has waited, and the segment `model` replaces its weights;
+- with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
+  these steps. The segment `sent` has the weights from before the mixing, and is used only from the
+  first call of `expect_overlap` on.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
-`gossipd.script.model.unshared` finds tensors that are trained and not exchanged.
 """
 
 from __future__ import annotations
@@ -69,10 +53,7 @@ class Handover:
         ranks: Ranks,
         correction: WholeTurnCorrection | None = None,
     ) -> None:
-        """`trained` is the exchanged part of the script's model, and `ranks` are the script's
-        processes. `correction` is given only by a script that makes a new optimizer in each turn.
-        """
-        # Measures and restores the weights and the optimizers' state for the guard.
+        """`correction` is given only by a script that makes a new optimizer in each turn."""
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
@@ -91,7 +72,7 @@ class Handover:
         self._ranks = ranks
         # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
-        # Whether any turn has had a lag. Until then, the segment `sent` takes no memory.
+        # Whether any turn has had an overlap. Until then, the segment `sent` takes no memory.
         self._has_overlap = False
         self._check_replaced()
 
@@ -210,8 +191,8 @@ class Handover:
         self._has_overlap = True
 
     def _sent(self, attachment: Attachment) -> memoryview | None:
-        """Return the segment with the weights as they were sent. Returns None if no turn has had a
-        lag, or if this process has no shared memory.
+        """Return the segment with the weights as they were sent. Returns None if no turn has had an
+        overlap, or if this process has no shared memory.
         """
         return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
@@ -235,8 +216,8 @@ class Handover:
             # A daemon of release 0.5.0 puts the correction into the segment `gradient`.
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
-            # During a lag, the learner uses the shared memory while the script takes steps. So the
-            # sums of the turn's gradients can be kept there only without a lag.
+            # During an overlap, the learner uses the shared memory while the script takes steps. So
+            # the sums of the turn's gradients can be kept there only without an overlap.
             in_place = None if self._has_overlap else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 

@@ -1,12 +1,4 @@
-"""Updates everything that follows a script's optimizer steps through a turn: their count, their
-times and losses, the scaling of the learning rate, the momentum, and the guard.
-
-A *turn* is the script's local training in one round. The *learner* is the daemon's process that
-mixes the script's weights with those of other peers. The *lag* is the steps that the script takes
-while its weights are being mixed. The *guard* discards steps that have made the model worse
-(`gossipd.script.guard.outliers`). A turn *by the clock* ends after a fixed time
-(`gossipd.script.optimization.by_clock`).
-"""
+"""Follows a turn's steps: their count, times and losses, learning rate, momentum and guard."""
 
 from __future__ import annotations
 
@@ -44,12 +36,10 @@ class LocalSteps:
         self._step_scaler = StepScaler(handover.writable)
 
     def begin_turn(self, attachment: Attachment, turn: Turn) -> None:
-        """Prepare the optimizers and the guard for a turn. The script has the mixed weights
-        already. `gossipd.script.transport.requests.Turn` explains the fields of `turn`.
-        """
+        """Prepare the optimizers and the guard for a turn. The script has the mixed weights."""
         self.steps.per_round = turn.steps
         self.steps.per_turn = turn.total_steps
-        if turn.delay:  # the steps of the lag that follows this turn
+        if turn.delay:
             self._handover.expect_overlap(attachment)
         if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
@@ -81,7 +71,7 @@ class LocalSteps:
         """Let the guard check the latest step.
 
         `later_rounds` is the number of rounds after this turn, and `is_done` is true if the turn
-        has its planned steps. During a lag the guard judges nothing, and only keeps the loss.
+        has its regular steps. During an overlap, the guard judges nothing, and only keeps the loss.
         """
         if self.steps.taken == self._steps_at_last_loss:  # the guard has seen this step already
             return

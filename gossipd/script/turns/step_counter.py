@@ -1,13 +1,8 @@
-"""Count a script's optimizer steps, and decide when a turn has enough of them.
+"""Counts a script's optimizer steps, and decides when a turn has enough of them.
 
-A *turn* is the script's local training in one round. It has a fixed number of steps, or ends *by
-the clock*, after a fixed time (`gossipd.script.optimization.by_clock`). The *guard*
-(`gossipd.script.guard.outliers`) may extend a turn to see whether the model got worse. The extra
-steps are *borrowed* from the next turns, so that the run has as many steps as the script has
-planned.
-
-Example: `per_turn` is 10, and the guard extends a turn until `taken` is 13. The next turn begins
-with `borrowed` = 3, and is complete when `taken` is 7.
+A turn has a fixed number of steps, or ends by the clock. Borrowing keeps the run's total of steps
+as the script expects it. For example, `per_turn` is 10, and the guard extends a turn until `taken`
+is 13. The next turn begins with `borrowed` = 3, and is complete when `taken` is 7.
 """
 
 from __future__ import annotations
@@ -24,13 +19,13 @@ class StepCounter:
 
     def __init__(self, optimizers: Optimizers | None, ranks: Ranks) -> None:
         self.taken = 0
-        """The steps since the weights were last given to the daemon."""
+        """The steps since the weights were last offered to the learner."""
         self.per_round = 1
         """The job's steps in a round. If turns end by the clock, learning rate schedules still
         count this many steps for each round.
         """
         self.per_turn = 1
-        """The steps in a turn. On slow connections, one turn may span several rounds."""
+        """The steps in a turn. With a plan, one turn may span several rounds."""
         self.borrowed = 0
         """The steps that extended turns have taken from the next ones."""
         self.is_extended = False
@@ -69,8 +64,8 @@ class StepCounter:
         return min(self.taken, self.per_turn)
 
     def steps_left(self, later_rounds: int, *, is_complete: bool) -> tuple[int, float]:
-        """Return the planned steps that remain in the turn and in the whole run. They are negative
-        beyond the planned end. `later_rounds` is the number of rounds after this turn, and
+        """Return the steps that remain in the turn and in the whole run. They are negative beyond
+        the regular end. `later_rounds` is the number of rounds after this turn, and
         `is_complete` is the result of `is_turn_complete`.
         """
         if self._deadline is not None:

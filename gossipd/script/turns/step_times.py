@@ -1,5 +1,4 @@
-"""Measures how long a script's training steps take. All its time counts, except the time in which
-it exchanges messages and weights with its daemon."""
+"""Measures how long a script's steps take: all its time, except that spent with its learner."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ from contextlib import contextmanager
 
 
 class StepTimes:
-    """The times of the steps since the script last gave its weights to the daemon."""
+    """The times of the steps since the script last offered its weights."""
 
     def __init__(self) -> None:
         self._since = time.perf_counter()

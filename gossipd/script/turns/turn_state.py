@@ -1,25 +1,18 @@
-"""A script's side of its rounds as a state machine: events in, effects out, and no I/O.
+"""The machine for a script's side of its rounds: events in, effects out, and no I/O.
 
-The *learner* is the daemon's process that mixes the script's weights with those of other peers. A
-*turn* is the script's local training in one round. The script and the learner share the model's
-memory.
-
-Theory of operation. The learner gives the script a turn. After the turn's steps, the script
-*offers* the result with the message `done`. The learner then asks for a *snapshot* of the weights,
-or for an *undo* of a harmful turn. It mixes the snapshot with the neighbours' weights. The script
-*applies* the mixed model `overlap` steps after the snapshot, and waits there if the model has not
-arrived. With a lag of zero, the script waits for each exchange. The lag is longer if the job sets
-`training.delay`, or if gossipd overlaps training with the exchange on a slow connection.
+Theory of operation. The learner gives the script a turn. After the turn's steps, the script offers
+the result, and the learner asks for a snapshot or an undo. It mixes the snapshot with the partners'
+weights. The script applies the mixed model `overlap` steps after the snapshot, and waits there if
+the model has not arrived. The overlap is zero unless the job sets `training.delay`, or a plan
+chooses one.
 
     DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
                                           TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
 
 Rules kept here:
-- a mixed model that arrives early is held until the lag is over, so timing changes no result;
+- a mixed model that arrives early is held until the overlap is over, so timing changes no result;
 - the learner may repeat an interrupted round, so its requests are answered in every phase;
 - a script that loses its learner in a turn completes that turn before it attaches again.
-
-`gossipd.script.turns.driver` reads the messages, and performs the effects.
 """
 
 from __future__ import annotations
@@ -49,8 +42,7 @@ class Phase(Enum):
     """Where a script is in its round."""
 
     DETACHED = auto()  # the script trains without a learner
-    # The script takes the steps of a turn.
-    TRAINING = auto()
+    TRAINING = auto()  # the script takes the steps of a turn
     OFFERING = auto()  # the script waits while the learner judges its turn
     EXCHANGING = auto()  # The weights are being mixed. Steps in this phase count for the next turn.
     ENDING = auto()  # like OFFERING, after the script's last turn
@@ -64,9 +56,7 @@ class State:
 
     phase: Phase = Phase.DETACHED
     round: int = 0
-    """The last round of the current turn, or 0 before the first turn. On a slow connection, one
-    turn may cover several rounds.
-    """
+    """The last round of the current turn, or 0 before the first turn."""
     # The number of rounds whose steps are complete.
     rounds_done: int = 0
     overlap: int = 0
@@ -74,7 +64,7 @@ class State:
     model_version: int = -1
     """The version of the shared model that was applied last; −1 if none was."""
     held: Received | None = None
-    """A message that came before the lag was over. It has to be handled again before any other."""
+    """A message that came before the overlap was over. It is handled again before any other."""
     is_paused: bool = False  # true between the learner's Pause and its Resume
     # True from the beginning of a turn until the next event STEPPED. So the check for unfrozen
     # layers runs once in each turn.
@@ -91,7 +81,7 @@ class State:
                 return True
             case Phase.TRAINING | Phase.EXCHANGING:
                 # A held message blocks all later messages, including the Resume. So with a held
-                # message, the script must go on until its lag is over.
+                # message, the script must go on until its overlap is over.
                 return self.is_paused and self.held is None
             case _:
                 return False
@@ -113,8 +103,8 @@ class TurnDone:
 
     - `has_steps`: false if the turn had no steps, so there is nothing to offer;
     - `ends`: true if the script trains no further;
-    - `borrowed`: the steps that this turn has taken beyond its planned length. The next turn is
-      shorter by these steps, and so is the lag, whose steps belong to the next turn.
+    - `borrowed`: the steps that this turn has taken beyond its regular length. The next turn is
+      shorter by these steps, and so is the overlap, whose steps belong to the next turn.
     """
 
     has_steps: bool
@@ -162,10 +152,10 @@ def handle(state: State, event: Event, steps: int) -> Transition:
                 return state, []
             return replace(state, is_turn_new=False), [Do.CHECK_LAYERS]
         case Script.ATTACHED:
-            # With a lag of 0 in this phase, the script waits for its first turn.
+            # With an overlap of 0 in this phase, the script waits for its first turn.
             return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
         case Script.WAITS:
-            # A script that has ended must block too, which it does in EXCHANGING without a lag.
+            # A script that has ended must block too, which it does in EXCHANGING without overlap.
             phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
             return replace(state, phase=phase, overlap=0), []
         case Script.GREW:
@@ -194,8 +184,8 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
     model = message.model
     if model is None or model.version == state.model_version:
         return _answer(state, message.request)
-    # A mixed model must wait until the lag is over. A model that replaces all weights (`changed` is
-    # None) is loaded at once.
+    # A mixed model must wait until the overlap is over. A model that replaces all weights
+    # (`changed` is None) is loaded at once.
     is_mixed = model.changed is not None
     is_in_overlap = steps < state.overlap and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
     if is_mixed and is_in_overlap:
