@@ -1,9 +1,13 @@
-"""Run a client that was written for Flower as a peer, without a server.
+"""Runs a client or a whole app that was written for Flower as a peer, without a server.
 
     parameters = gossipd.flower.run(MyClient(), rounds=20)
 
-`gossipd.flower.training` explains how the client goes through the rounds. To run a whole Flower app
-with its ServerApp, use `python -m gossipd.flower`.
+Start reading at `training`, which takes a client through the rounds. `python -m gossipd.flower`
+runs a whole app with its ServerApp (`app`).
+
+A *fit* is one call of the client's `fit`, which trains a whole turn. The *early fit* runs before
+the client attaches. In Flower's words, the *run config* has an app's hyperparameters, and the *node
+config* has the values of one client, such as the path of its data.
 """
 
 from __future__ import annotations

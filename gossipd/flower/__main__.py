@@ -1,7 +1,7 @@
-"""The command `python -m gossipd.flower FOLDER`. It trains the Flower app in FOLDER as a gossipd
-peer, without a Flower server. To the daemon, it looks like any training script.
+"""`python -m gossipd.flower FOLDER` trains the Flower app in FOLDER as a peer.
 
-`gossipd run FOLDER` and `gossipd local FOLDER` start this command.
+`gossipd run FOLDER` and `gossipd local FOLDER` start this command. To the daemon, it looks like any
+script.
 """
 
 from __future__ import annotations

@@ -1,25 +1,18 @@
-"""Trains a whole Flower app at one peer, without a Flower server. `python -m gossipd.flower` calls
-this.
+"""Trains a whole Flower app at one peer, without a Flower server.
 
 Every peer runs both halves of the app. The ServerApp's strategy writes the messages for the local
-ClientApp, and gossipd's averaging between peers replaces the strategy's aggregation.
-
-In a trial on one machine, and in the *laboratory* (gossipd's simulator), the peers split one data
-set into *parts*. A real peer has its own data, which counts as the first and only part.
-
-Flower's *run config* has the app's hyperparameters, and its *node config* has the values of one
-client. *Protections* are secure aggregation and differential privacy. If the app asks for one that
-the job does not give, `Protections` refuses to train, unless the peer's owner has waived it.
+ClientApp, and gossipd's exchange replaces the strategy's aggregation.
 
 Rules kept here:
 - every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
 - all code of the server runs with random generators of its own (`gossipd.flower.generators`);
 - the server's evaluation, and the server's code after the rounds, run only at a peer with the first
-  part. So they run at every real peer, but only once in a trial, whose peers would otherwise write
-  the same files. The laboratory shows no output, and skips the evaluation;
+  part of the data. A real peer's own data count as that part. So this code runs at every real peer,
+  but only once in a trial, whose peers would otherwise write the same files. The laboratory shows
+  no output, and skips the evaluation;
 - a failure of the server's evaluation does not end the training, because some peers may lack the
   data for it;
-- gradients are corrected (SCAFFOLD) only on request. An app's rounds are whole epochs. If the
+- `scaffold` corrects the gradients only on request. An app's rounds are whole epochs. If the
   learning rate is already near the limit for FedAvg, the correction then keeps the model from
   learning at all.
 """
@@ -118,9 +111,7 @@ def _train(
     """Attach to the daemon, and train the client for the strategy's rounds."""
     if strategy.rounds < 1:
         raise Refused(f"the ServerApp asks for {strategy.rounds} rounds; set at least 1")
-    # Compare the strategy with what gossipd does: check the differential privacy that it asks for,
-    # and print the features of the strategy that gossipd leaves out. A script that trains alone,
-    # without a daemon, sends nothing and needs no protection.
+    # A script that trains alone sends nothing, and needs no protection.
     if not is_alone():
         protections.check_noise(private_wrapper(strategy.flower_strategy))
     for finding in left_out(strategy.flower_strategy):
@@ -132,7 +123,7 @@ def _train(
             protections.check_unmasked()
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
-    # Set up the client. The initial parameters are the strategy's, or else the client's own.
+    # The initial parameters are the strategy's, or else the client's own.
     client = _ServedClient(app, strategy, generators)
     calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
     with generators.swapped():
@@ -152,13 +143,11 @@ def _train(
     )
     with contextlib.closing(peer):
         # As in Flower, the server evaluates before the first round and after each round. A peer
-        # that joins late starts after round 0. `signs_of_work` tells the neighbours that this peer
-        # is busy, and does not hang.
+        # that joins late starts after round 0.
         rounds_done = peer.rounds if peer.finished else max(0, peer.round - 1)
         with signs_of_work(peer):
             client.evaluate_at_server(training.parameters.for_client(), rounds_done)
         for round in rounds_of(peer, rounds_alone=strategy.rounds):
-            # "Unmasked" means without secure aggregation.
             if peer.sends_unmasked:
                 protections.check_unmasked()
             training.fit(peer, round)

@@ -1,8 +1,7 @@
-"""Calls the methods of a Flower client in place of Flower's server: passes each round's config,
-converts the client's metrics to numbers, and adds hints to its errors. `gossipd.flower.training`
-uses this in each round.
+"""Calls a Flower client in place of Flower's server.
 
-`Named` is a dictionary of numpy arrays, the model's parameters by name.
+This passes each round's config, converts the client's metrics to numbers, and adds hints to its
+errors.
 """
 
 from __future__ import annotations

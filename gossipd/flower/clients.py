@@ -1,9 +1,7 @@
-"""Wraps Flower's kinds of clients (NumPyClient, Client, ClientApp, client_fn) in one interface,
-`Client`, so that gossipd can train any of them without a Flower server.
+"""Wraps Flower's NumPyClient, Client, ClientApp and client_fn in one interface, `Client`.
 
 A NumPyClient is called directly, so Flower need not be installed. A ClientApp gets the messages
-that Flower's FedAvg would send it, and Flower is imported only to build these messages. `Named` is
-a dictionary of numpy arrays, the model's parameters by name.
+that Flower's FedAvg would send it, and Flower is imported only to build these messages.
 """
 
 from __future__ import annotations

@@ -1,16 +1,14 @@
-"""Applies the algorithm SCAFFOLD to a Flower client whose `fit` builds its own model and optimizer.
+"""Applies `scaffold` to a Flower client whose `fit` builds its own model and optimizer.
 
-SCAFFOLD adds a *correction* to each gradient, and shifts the weights once a round by a *lookahead*.
-The *learner*, the daemon's process that averages the models, computes both from the peers' mean
-gradients, and sends them at the start of each *turn* (one call of `fit`). The difficulty is that
+The learner sends the correction and the lookahead at the start of each turn. The difficulty is that
 gossipd sees only the client's arrays, not its optimizer.
 
 Theory of operation. torch's global optimizer hook reveals the optimizer that steps during `fit`.
 Each weight of that optimizer is *matched* to one of the exchanged arrays. The array must equal the
 weight before the first step, and the array that `fit` returns in that position must equal the
 weight after the last step. The second test tells equal arrays apart, such as biases of zeros. The
-matches are found in the *early fit*, which runs before the first round (`gossipd.flower.training`).
-Later fits are corrected by `gossipd.script.correction.gradients`, like any training script.
+matches are found in the early fit. Later fits are corrected like any script's turns
+(`gossipd.script.correction.gradients`).
 
 Example: a client exchanges [weight, bias, running_mean], and both the bias and the running mean are
 zeros at first. So before the first step, the optimizer's bias has the *candidates* 1 and 2. After
@@ -71,9 +69,7 @@ class _FitOptimizer:
 
 
 class FitCorrection:
-    """Corrects the fits of one client. It implements
-    `gossipd.script.correction.gradients.WholeTurnCorrection`.
-    """
+    """Corrects the fits of one client. It implements `WholeTurnCorrection`."""
 
     def __init__(self, *, why_off: str = "") -> None:
         """`why_off` is the reason why the correction is switched off, or '' if it is on."""

@@ -1,8 +1,7 @@
-"""Reads the pyproject.toml of a Flower app, and makes all peers use the same values for the app's
-run config. Flower itself is not imported.
+"""Reads a Flower app's pyproject.toml, and gives all peers the same run config.
 
-The *run config* is Flower's name for an app's hyperparameters. gossipd shares them as the config of
-an *experiment*, which is all runs with one set of values (`gossipd.script.runs.config`).
+The run config is shared as the config of an experiment (`gossipd.script.runs.config`). Flower
+itself is not imported.
 """
 
 from __future__ import annotations
@@ -94,8 +93,7 @@ def read_folder(path: Path) -> AppFolder:
 def shared_run_config(defaults: Config) -> Config:
     """Return the app's run config with the values that all peers use. Raises Refused.
 
-    The leader, the peer that has submitted the job, uses its `defaults` and its flags `--set`.
-    Every other peer gets the leader's values through `gossipd.config`.
+    The leader uses its `defaults` and its flags `--set`. Every other peer gets the leader's values.
     """
     # `gossipd.config` restricts its keys and values. So convert each of Flower's names to a key,
     # and declare only those values that it accepts. The others keep their local defaults.

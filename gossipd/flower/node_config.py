@@ -1,7 +1,4 @@
-"""Builds the *node config* of a Flower ClientApp: the values that differ between peers and stay
-local, such as the path of the data. `python -m gossipd.flower` takes them from the option
-`--node-config`.
-"""
+"""Builds a ClientApp's node config from the option `--node-config`. Its values stay local."""
 
 from __future__ import annotations
 

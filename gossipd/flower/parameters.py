@@ -1,5 +1,4 @@
-"""Converts a Flower client's parameters to the floating-point arrays that gossipd averages between
-peers, and back.
+"""Converts a Flower client's parameters to the floating-point arrays that peers mix, and back.
 
 Rules kept here:
 - the client gets copies of the arrays, and its results are copied too, because either side may

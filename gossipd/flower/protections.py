@@ -7,8 +7,8 @@ the job replaces the protection, or the peer's owner *waives* it with `--waive`.
 Rules kept here:
 - gossipd's own secure aggregation, if the job has it, replaces SecAgg+. Nothing replaces a server's
   noise;
-- each owner waives only for its own peer, on its own command line. The leader, who has submitted
-  the job, cannot waive for other peers;
+- each owner waives only for its own peer, on its own command line. The leader cannot waive for
+  other peers;
 - an app is refused before any of its updates is sent. At the leader, it is refused before the run
   begins.
 """
@@ -48,7 +48,7 @@ class Protections:
         self._has_warned = False
 
     def note_secure_aggregation(self) -> None:
-        """Record that the app uses SecAgg or SecAgg+."""
+        """Note that the app uses SecAgg or SecAgg+."""
         self._uses_secure_aggregation = True
 
     @contextlib.contextmanager

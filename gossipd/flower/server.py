@@ -1,4 +1,4 @@
-"""Run a ServerApp, with gossipd's training in place of its loop over the rounds.
+"""Runs a ServerApp, with gossipd's training in place of its loop over the rounds.
 
 Theory of operation. A Flower ServerApp builds the first weights and a strategy, starts the rounds,
 and then saves the result. Flower has three public methods that run the rounds: `Strategy.start`,
@@ -9,10 +9,6 @@ after the rounds runs unchanged.
 
 The app gets a fake Grid. It has only node ids, from which strategies can sample, and delivers no
 message.
-
-Flower has two kinds of strategies. `MessageStrategy` wraps the current kind, which has `start`.
-`LegacyStrategy` wraps the older kind, which a `Server` runs. Both are a `Strategy` of gossipd,
-which `train` takes. `FlowerStrategy` is Flower's own base class of the current kind.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""Wraps Flower's two kinds of strategies in one interface, `Strategy`, and lists the features of a
-strategy that gossipd does not run. `gossipd.flower.app` uses this to train a Flower app without a
-server.
+"""Wraps Flower's two kinds of strategies in one interface, and lists what gossipd leaves out.
 
 A strategy still writes each round's messages for the client, and runs the server's evaluation. Its
-aggregation is never called, because gossipd averages the models between the peers. `Named` is a
-dictionary of numpy arrays, the model's parameters by name.
+aggregation is never called, because the peers mix their models.
 """
 
 from __future__ import annotations
@@ -58,7 +55,7 @@ class Strategy(Protocol):
 
 
 class MessageStrategy:
-    """A strategy of `flwr.serverapp.strategy`."""
+    """A strategy of the current kind (`flwr.serverapp.strategy`), which has a method `start`."""
 
     def __init__(self, strategy: Any, grid: Any, arguments: Mapping[str, Any]) -> None:
         """`arguments` are the arguments with which the app has called the strategy's `start`."""
@@ -105,7 +102,7 @@ class MessageStrategy:
 
 
 class LegacyStrategy:
-    """A strategy of `flwr.server.strategy`."""
+    """A strategy of the older kind (`flwr.server.strategy`), which a `Server` runs."""
 
     def __init__(self, strategy: Any, client_manager: Any, rounds: int) -> None:
         self.flower_strategy = strategy

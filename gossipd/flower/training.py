@@ -1,21 +1,13 @@
-"""Take a Flower client through the rounds of a run.
-
-A *run* is one training of a job. In each round, the client's `fit` is called once, and the daemon
-then averages the parameters with those of other peers. gossipd calls the local training of one
-round a *turn*.
+"""Takes a Flower client through the rounds of a run.
 
 A caller creates a `Training`, calls its `attach`, and then calls its `fit` for each round of
-`rounds_of`. `Calls` wraps the client's own methods. `Named` is a dictionary of arrays by name. A
-`Result` has what the client returns: arrays, the `count` of its examples, and metrics. A `Peer` is
-the connection to the daemon.
+`rounds_of`.
 
 Rules kept here:
-- one `fit` is a whole turn, whatever the job's `training.local_steps` and `delay` are. A `fit`
-  cannot be stopped after a fixed time, so a job with `training.round_s` refuses the client;
+- one fit is a whole turn, whatever the job's `training.local_steps` and `delay` are. A fit cannot
+  be stopped after a fixed time, so a job with rounds by the clock refuses the client;
 - the average is weighted by the peers' numbers of examples. Peers need these numbers before the
-  first exchange, and only `fit` returns them. So the client fits once before it attaches to the
-  daemon. That *early fit* counts as the first round if the network starts from the same parameters,
-  and is dropped otherwise;
+  first exchange, and only `fit` returns them. That is the reason for the early fit;
 - the parameters from a fit on no examples are dropped.
 """
 
@@ -106,8 +98,8 @@ class Training:
         `rounds` and `weighted`.
 
         `weighted` is true if the app expects an average weighted by the numbers of examples.
-        `fit_job` adapts the job's settings to the app; here "fit" does not mean training. See
-        `gossipd.attach` for the other arguments and the errors.
+        `fit_job` adapts the template to the app. See `gossipd.attach` for the other arguments and
+        the errors.
         """
         peer = attach(
             self.parameters.exchanged,
@@ -144,7 +136,6 @@ class Training:
         if result is None:
             with signs_of_work(peer):
                 result = self._call_fit(self.parameters.for_client(), round)
-        # The parameters from a fit on no examples are dropped.
         if result.count:
             self.parameters.take(result.arrays)
         _end_round(peer, result.count, self._calls.figures(result.metrics))
