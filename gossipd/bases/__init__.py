@@ -1,11 +1,11 @@
-"""Finds, checks and runs *bases*. A base is a pretrained encoder of pictures or texts, on whose
-features a job trains (docs/no-code/pretrained.md). Its *pin* lists the sizes and hashes of its
-files, so that all peers use the same weights.
+"""Finds, checks and runs bases, for pictures or texts (docs/no-code/pretrained.md).
 
-- `pin` defines the pin, and `pinning` makes one;
-- `storage` keeps the files on the disk, and `hub` downloads them;
-- `contents` checks that the files are safe to load;
-- `encoder` runs a base, with torch and with timm or transformers.
+Start reading at `pin` and `encoder`. The subjects are:
+- the files: `pin` defines the pin, `pinning` makes one, `contents` checks that the files are safe
+  to load, `storage` keeps them on the disk, and `hub` downloads them from the Hugging Face Hub;
+- the features: `encoder` computes them, with `bodies`, `picture_bodies`, `text_bodies` and
+  `libraries`;
+- fine-tuning: `tuned` and `adapters`.
 
-Except for `encoder`, these modules need only the standard library when they are imported.
+The modules for the files, and `libraries`, need only the standard library when they are imported.
 """

@@ -1,8 +1,7 @@
-"""*Adapters* are small trained additions to the frozen weights of a pretrained model (LoRA).
+"""LoRA adapters on the frozen body of a base.
 
-The exported file of such a model has the adapters, but not the pretrained weights. `with_adapters`
-rebuilds the full weights from both. The pretrained model is called the *base*, and its network
-without the last layer is the *body*.
+An exported file has the adapters, but not the base's weights. `with_adapters` rebuilds the full
+weights from both.
 """
 
 from __future__ import annotations

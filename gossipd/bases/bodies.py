@@ -1,8 +1,4 @@
-"""Load the body of a base, and check that all its weights were loaded.
-
-A *base* is a pretrained encoder. Its *body* is its network without the head: it maps inputs to
-feature vectors, which all have the same length.
-"""
+"""Loads the body of a base, and checks that all its weights were loaded."""
 
 from __future__ import annotations
 
@@ -27,7 +23,7 @@ from gossipd.printable import printable
 LENGTH = 5.0
 # Options for `from_pretrained`: download nothing, and run no code from the model's folder.
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
-# transformers can download *kernels*, which are native code, from the Hugging Face Hub. A job has
+# transformers can download kernels, which are native code, from the Hugging Face Hub. A job has
 # no hashes of them, so they are forbidden. timm uses no such kernels.
 KERNELS_VARIABLE = "USE_HUB_KERNELS"
 # The modules whose function `get_kernel` downloads kernels.

@@ -1,11 +1,8 @@
-"""Check the files of a base, and decide whether gossipd may run it. No torch.
+"""Checks the files of a base, and decides whether gossipd may run it. It needs no torch.
 
-A *base* is a pretrained encoder of pictures or texts. A job *pins* its base: the job lists the
-hashes of the base's files.
-
-The base's JSON settings come from the peer that has submitted the job, and timm and transformers
-obey them. So all settings that would make these libraries import, download or unpickle something
-are refused here. The check runs when a base is pinned, and again before each peer loads it.
+The base's JSON settings come from the leader, and timm and transformers obey them. So all settings
+that would make these libraries import, download or unpickle something are refused here. The check
+runs when a base is pinned, and again before each peer loads it.
 """
 
 from __future__ import annotations

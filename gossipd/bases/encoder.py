@@ -1,10 +1,4 @@
-"""Runs a *base*, a pretrained encoder: it converts pictures or texts to feature vectors. Training
-and exported models use this same code.
-
-The *body* is the base's network without its last layer. The *preparation* is the conversion of a
-record to the body's input, and has numbered versions (`gossipd.inputs.preparation`). The *pin* is
-the description of a base's files that is stored beside them.
-"""
+"""Converts pictures or texts to a base's features, both in training and for exported models."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Downloads pretrained models (*bases*) from the Hugging Face Hub with the library huggingface_hub,
-and finds them in that library's cache on this machine.
+"""Downloads bases from the Hugging Face Hub, and finds them in Hugging Face's cache.
 
-The library follows the user's settings: HF_ENDPOINT for a mirror, HF_TOKEN, HF_HOME, HF_HUB_OFFLINE
-and proxies. A job or a model file can only name a model on that hub, never another server.
+The library huggingface_hub follows the user's settings: HF_ENDPOINT for a mirror, HF_TOKEN,
+HF_HOME, HF_HUB_OFFLINE and proxies. A job or a model file can only name a model on that hub, never
+another server.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Find and import the libraries that run a *base*, a pretrained encoder: timm and transformers."""
+"""Finds and imports the libraries that run a base: timm and transformers."""
 
 from __future__ import annotations
 

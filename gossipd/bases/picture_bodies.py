@@ -1,9 +1,4 @@
-"""Load a *base* for pictures, a pretrained encoder of timm or transformers.
-
-`of_timm` and `of_transformers` each return the base's *body*, which is its network without the
-classification head, and the functions that convert a picture to the body's input.
-`gossipd.bases.encoder` calls them.
-"""
+"""Loads a base for pictures: its body, and the functions that convert a picture to its input."""
 
 from __future__ import annotations
 

@@ -1,16 +1,11 @@
-"""Defines the *pin* of a *base*. A base is a pretrained encoder of pictures or texts. Its pin lists
-the size and SHA-256 of each of its files, so that all peers load the same weights. A job stores the
-pin in `model.pinned`, and an exported model stores it in its metadata.
+"""Defines the pin of a base (`Base`), by which all peers load the same weights.
 
-A pin comes from other peers and from model files, so reading it checks everything:
+A job stores the pin in `model.pinned`, and an exported model in its metadata. So a pin comes from
+other peers and from model files, and reading it checks everything:
 - file names are from a fixed list: weights as safetensors, JSON and vocabularies, never code or
   pickles, and never a path that leaves the base's folder;
 - a name on the hub is `owner/model`, never an address;
 - all texts are short and printable.
-
-The class `Base` holds a pin. The *hub* is the Hugging Face Hub. A *job* describes what all peers
-train, and its *leader* (or author) is the peer that has submitted it. A *table* is a dictionary, as
-in TOML.
 """
 
 from __future__ import annotations
@@ -125,7 +120,7 @@ class Base:
         return f"{self.name} ({megabytes(self.size)}, {licence}{gated})"
 
     def as_table(self) -> dict[str, Any]:
-        """Return the pin as the table that a job and a model file store."""
+        """Return the pin as the TOML table that a job and a model file store."""
         optional = {"licence": self.licence, "revision": self.revision, "prefix": self.prefix}
         return {
             "name": self.name,

@@ -1,9 +1,7 @@
-"""Make the pin of a base from its name on the hub, or from a folder.
+"""Makes the pin of a base from its name on the hub, or from a folder.
 
-A *base* is a pretrained encoder. Its *pin* lists the sizes and hashes of its files.
-
-A base is pinned only after it has computed features on this machine. So the peer that submits the
-job learns of a fault before other peers are asked to approve the job.
+A base is pinned only after it has computed features on this machine. So the leader learns of a
+fault before other peers are asked to approve the job.
 """
 
 from __future__ import annotations
@@ -161,7 +159,7 @@ def _head(card: str) -> str:
 
 
 def _licence(card: str) -> str:
-    """Return the licence that the head of a model card names, or ''."""
+    """Return the licence that a model card's front matter names, or ''."""
     head = _head(card)
     for key in ("license_name", "license"):
         if match := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", head, re.MULTILINE):

@@ -1,9 +1,6 @@
-"""Store bases in a folder (`bases_dir`), each in a sub-folder that is named by its digest.
+"""Stores bases in a folder (`bases_dir`), each in a sub-folder that is named by its digest.
 
 A peer uses `<data dir>/bases`; programs without a daemon use `user_bases_dir()`.
-
-A *base* is a pretrained encoder. Its *pin* (the class `Base`) lists the sizes and hashes of its
-files, and its *digest* is one hash of all these. The *hub* is the Hugging Face Hub.
 
 Rules kept here:
 - a base's folder appears atomically, after all its files have been checked against the pin;

@@ -1,13 +1,9 @@
-"""Loads a *base* for texts, which is a pretrained text encoder of transformers. The result is a
-tokenizer and a *body*: the network, with the pooling that turns the tokens' states into one feature
-vector. `gossipd.bases.encoder` calls this.
+"""Loads a base for texts, which is an encoder of transformers: its tokenizer and its body.
 
-A model of sentence-transformers lists its pooling and later layers in modules.json. For any other
-model, the features are the mean of the tokens' last hidden states, as in sentence-transformers.
-
-`of_transformers` is the entry point. A text passes through these stages: text -> `Tokenizer` ->
-token ids -> the network -> one state for each token -> pooling -> optional dense layers ->
-features. sentence-transformers calls the stages in modules.json *modules*; here they are *steps*.
+A text passes through these stages: `Tokenizer` -> token ids -> the network -> one state for each
+token -> pooling -> optional dense layers -> features. A model of sentence-transformers lists its
+pooling and later layers in modules.json. For any other model, the features are the mean of the
+tokens' last hidden states, as in sentence-transformers.
 """
 
 from __future__ import annotations
@@ -180,8 +176,8 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
             f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
             " the model's own tokenizer into its folder"
         )
-    # Find the most tokens of one input. `settings` reads a JSON file of the base's folder. The
-    # limit in the configs counts only as far as the network has position embeddings.
+    # Find the most tokens of one input. The limit in the configs counts only as far as the network
+    # has position embeddings.
     sentence_config = settings(folder, "sentence_bert_config.json")
     limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
     if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:
@@ -207,16 +203,16 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
     after = nn.Sequential()
     steps = settings(folder, "modules.json", list)
     for step in steps:
-        # A step looks like {"type": "sentence_transformers.models.Pooling", "path": "1_Pooling"}.
-        # The path is the sub-folder with the step's files.
+        # An entry looks like {"type": "sentence_transformers.models.Pooling", "path": "1_Pooling"}.
+        # The path is the sub-folder with the stage's files.
         kind = str(step["type"]).rpartition(".")[2]
         path = step.get("path", "")
         is_known = str(step["type"]).startswith("sentence_transformers.")
         if is_known and (kind, path) == ("Transformer", ""):
-            continue  # this step is the network itself, which the caller has loaded
+            continue  # this stage is the network itself, which the caller has loaded
         if is_known and kind == "Normalize" and step is steps[-1]:
             continue  # `Body.forward` normalizes the features anyway
-        # Any other step must be a pooling or a dense layer, in a sub-folder with the usual name.
+        # Any other stage must be a pooling or a dense layer, in a sub-folder with the usual name.
         if not (is_known and re.fullmatch(r"\d_(Pooling|Dense)", path) and path.endswith(kind)):
             raise BaseError(
                 f"gossipd does not have its step {step['type']!r:.80}; take a model {EXAMPLES}"
@@ -231,7 +227,7 @@ def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
 
 
 def _poolings(config: dict[str, Any]) -> list[str]:
-    """Return the pooling modes that a Pooling step's config selects. Raises BaseError.
+    """Return the pooling modes that a Pooling stage's config selects. Raises BaseError.
 
     A current config names them in "pooling_mode". An older config has one flag for each mode.
     """
@@ -245,7 +241,7 @@ def _poolings(config: dict[str, Any]) -> list[str]:
 
 
 def _dense(folder: Path, config: dict[str, Any]) -> nn.Sequential:
-    """Load a Dense step from its folder: a linear layer and its activation. Raises BaseError."""
+    """Load a Dense stage from its folder: a linear layer and its activation. Raises BaseError."""
     activation = str(config.get("activation_function", "Tanh")).rpartition(".")[2]
     if activation not in ACTIVATIONS or not (folder / "model.safetensors").exists():
         raise BaseError(

@@ -1,10 +1,8 @@
-"""Builds the network for a job that fine-tunes its *base*, a pretrained encoder. Such a job sets
-`model.trained` to "adapters" or "all". The network is the base's *body* (the base without its last
-layer), followed by a small *head*.
+"""Builds the network of a job that fine-tunes its base: the body, followed by a head.
 
-The network's inputs are prepared pictures, or rows of a table in which each text takes TOKENS
-columns of token ids. The head gets the same inputs as with a frozen base: the row, with the base's
-features in place of each text.
+Such a job sets `model.trained` to "adapters" or "all". The network's inputs are prepared pictures,
+or rows of a table in which each text takes TOKENS columns of token ids. The head gets the same
+inputs as with a frozen base: the row, with the base's features in place of each text.
 """
 
 from __future__ import annotations
