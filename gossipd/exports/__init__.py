@@ -1,7 +1,7 @@
-"""Code for exported models.
+"""Loads exported models, and describes a script's model for an export.
 
-- `loading`, `finding` and `with_base` implement `gossipd.load`, including the search for the
-  pretrained encoder (the *base*) that a model's file may name;
-- `hugging_face` and `archive` let a training script's model be exported as a folder that
-  transformers or PEFT loads.
+- `loading` implements `gossipd.load`. For a model with a base, `finding` searches for the base's
+  files, and `with_base` makes the predictions;
+- `hugging_face` and `archive` let a script's model be exported as a folder that transformers or
+  PEFT loads.
 """

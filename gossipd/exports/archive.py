@@ -1,8 +1,9 @@
-"""Writes the zip archive that tells a daemon how a training script's library saves its model. With
-this archive, the daemon can export the trained model as a folder that the library, such as
-transformers, loads. `gossipd.exports.hugging_face` supplies the contents.
+"""Writes the zip archive that tells a daemon how a script's library saves its model.
 
-The archive is not compressed, and has these members:
+With this archive, the daemon can export the trained model as a folder that the library loads.
+`gossipd.exports.hugging_face` supplies the contents.
+
+The archive is not compressed, and has these entries:
 - `recipe.json`, with two keys. `weights` is the name of the folder's safetensors file. `tensors`
   maps each name in that file to [name in the script's model, dtype, shape]. If the model cannot be
   exported as a folder, the only key is `refused`, with the reason;
@@ -89,9 +90,8 @@ def write(out: IO[bytes], saved: Saved) -> None:
         archive.writestr(RECIPE, json.dumps({"weights": saved.weights, "tensors": recipe_tensors}))
         for path in saved.files:
             archive.write(path, FILES + path.name)
-        # Add the tensors that the daemon does not have. A *source* is a tensor's name in the
-        # script's model. Each tensor is copied to the CPU in chunks, so that a large one needs
-        # little memory.
+        # Add the tensors that the daemon does not have, by their names in the script's model. Each
+        # is copied to the CPU in chunks, so that a large one needs little memory.
         sources = dict(saved.tensors.values())
         for source in sorted(saved.own):
             with archive.open(TENSORS + source, "w", force_zip64=True) as member:

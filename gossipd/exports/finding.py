@@ -1,10 +1,7 @@
-"""Finds the files of the *base* of an exported model. A base is a pretrained encoder on which the
-model was trained, and is not included in the model's file. This module imports no torch, so
-gossipctl can use it too.
+"""Finds the files of an exported model's base. It imports no torch, so gossipctl can use it too.
 
-A model's file may come from anybody. So the file only *pins* its base: it gives the hashes of the
-base's files and a name on the Hugging Face Hub, never a path or a URL. Before a download, the user
-is told its size and licence.
+A model's file may come from anybody. So it has only the base's pin, with a name on the Hugging Face
+Hub, and never a path or a URL. Before a download, the user is told its size and licence.
 """
 
 from __future__ import annotations
@@ -25,7 +22,7 @@ from gossipd.messages import ASK_OPERATOR, Message
 class Search:
     """A search for the files of one base.
 
-    - `base`: the base's name, and the hashes of its files;
+    - `base`: the pin;
     - `places`: the folders in which to look first;
     - `download`: whether the base may be downloaded from the hub.
     """
@@ -46,9 +43,8 @@ class Search:
     ) -> Search:
         """Prepare the search. Raises BaseError.
 
-        `pinned` is the description of the base from the model's `file`. `folder` is a folder that
-        the user has named for the base, and `data_dir` is the data directory of a peer on this
-        machine.
+        `pinned` is the pin from the model's `file`. `folder` is a folder that the user has named
+        for the base, and `data_dir` is the data directory of a peer on this machine.
         """
         try:
             base = Base.read(pinned)

@@ -1,10 +1,7 @@
-"""Tells the daemon how transformers or PEFT would save a training script's model, so that
-`gossipctl model export` can later write a folder that `from_pretrained` loads.
+"""Tells the daemon how transformers or PEFT would save a script's model.
 
-`gossipd.attach` calls `describe_to`. That sends a zip archive (`gossipd.exports.archive`) to the
-*learner*, the daemon's process that averages the script's weights with those of other peers. The
-archive has the folder's configuration files, the names under which the library saves each tensor,
-and the values of saved tensors that peers do not exchange.
+So `gossipctl model export` can later write a folder that `from_pretrained` loads. `gossipd.attach`
+calls `describe_to`, which sends the learner a zip archive (`gossipd.exports.archive`).
 
 Rules kept here:
 - the library itself decides the names of the tensors and files. The hub is never contacted, and the

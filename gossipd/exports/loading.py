@@ -1,8 +1,7 @@
 """Implements `gossipd.load`, which opens a model that `gossipctl model export` has written.
 
 The file's metadata decide the class of the result: `Model` for an ordinary export, `ModelWithBase`
-for a model on a pretrained encoder (a *base*), and `BareModel` for an old file that has only
-weights.
+for a model with a base, and `BareModel` for an old file that has only weights.
 """
 
 from __future__ import annotations

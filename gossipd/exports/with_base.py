@@ -1,13 +1,9 @@
-"""Makes predictions with an exported model that was trained on a *base*, a pretrained encoder of
-pictures or texts. `gossipd.load` returns this class for such a model. The inputs are prepared by
-the same `Encoder` as in training.
+"""Makes predictions with an exported model that has a base, by the same `Encoder` as in training.
 
-If the base was frozen, the model's file has only the *head*, the small network whose inputs are the
-base's features. If the base was fine-tuned, the file also has the LoRA adapters or all weights, and
-the base's own files supply the rest.
+If the base was frozen, the model's file has only the head. If the base was fine-tuned, the file
+also has the LoRA adapters or all weights, and the base's own files supply the rest.
 
-`facts` is the description of the model from the file's metadata (`gossipd.inputs.model_file`).
-Two of its entries decide the cases here:
+Two entries of the file's metadata (`gossipd.inputs.model_file`) decide the cases here:
 - `facts["model"]["trained"]` is "head" for a frozen base, "adapters" for LoRA, or "all";
 - `facts["columns"]` exists if a record is a table's row, in which the base reads the texts or the
   pictures. Without it, a record is one picture.
