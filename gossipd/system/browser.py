@@ -1,4 +1,4 @@
-"""Show a secret link in the user's browser, so that no other user of the machine can use it.
+"""Shows a secret link in the user's browser, so that no other user of the machine can use it.
 
 The link logs its user in to the daemon's web pages. The risk is that other users can read it on a
 command line:

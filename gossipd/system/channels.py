@@ -1,5 +1,4 @@
-"""Creates private connections (*channels*) to child processes, and passes open files to another
-process together with a message.
+"""Creates private connections (*channels*) to child processes, and passes open files on them.
 
 On Linux and macOS, a channel is a socket pair, and the kernel carries descriptors beside the bytes.
 

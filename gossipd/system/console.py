@@ -1,4 +1,4 @@
-"""Make the standard streams of a program on Windows behave as on Linux and macOS."""
+"""Makes the standard streams of a program on Windows behave as on Linux and macOS."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""File operations that behave the same on Linux, macOS and Windows: write a file atomically, and
-replace, remove, link and open files. In the functions' names, *whole* means atomic: a reader sees
-the old contents or the new contents, never a part.
+"""Writes, replaces, removes, links and opens files in the same way on Linux, macOS and Windows.
+
+A *whole* write is atomic: a reader sees the old contents or the new contents, never a part.
 
 Windows cannot replace or remove a file that a program has open or mapped. Virus scanners and
 readers keep files open for moments, so these functions retry on Windows. A caller must close its

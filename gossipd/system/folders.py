@@ -1,4 +1,4 @@
-"""Name gossipd's default folders, and recognise folders on network drives.
+"""Names gossipd's default folders, and recognises folders on network drives.
 
 Linux and macOS use the XDG folders. Windows uses `%LOCALAPPDATA%\\gossipd`, which is not copied to
 other machines with a roaming profile: a peer's key and database must stay on one machine. If an XDG

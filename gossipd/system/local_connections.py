@@ -1,8 +1,8 @@
-"""Connections between programs of one user on one machine, addressed by a path. The daemon's
-control API and training scripts use them.
+"""Connections between programs of one user on one machine, addressed by a path.
 
-On Linux and macOS, the path is a Unix socket with mode 0600. Python has no Unix sockets on Windows.
-There the path is a private file with a TCP port and a secret (`gossipd.system.loopback`).
+The control API and scripts use them. On Linux and macOS, the path is a Unix socket with mode 0600.
+Python has no Unix sockets on Windows. There the path is a private file with a TCP port and a secret
+(`gossipd.system.loopback`).
 
 Rules kept here:
 - only the listener's user, and the machine's administrators, can connect;
@@ -84,7 +84,7 @@ else:
 
     def widen(connection: Socket) -> None:
         """Enlarge the connection's send buffer."""
-        # MacOS refuses a size above its limit, and refuses after the other end has closed.
+        # macOS refuses a size above its limit, and refuses after the other end has closed.
         with suppress(OSError):
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
 

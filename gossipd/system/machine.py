@@ -1,9 +1,8 @@
-"""Finds out how much memory and how many cores this process may use, also inside a container, and
-sets the process's own limits.
+"""Finds how much memory and how many cores this process may use, and sets its own limits.
 
-On Linux, a container or a service gets its limits from *control groups* (cgroups). These form a
-tree of folders, and the limits of all parent groups apply too. There are two versions, whose files
-have different names.
+On Linux, a container or a service gets its limits from control groups (cgroups). These form a tree
+of folders, and the limits of all parents apply too. There are two versions, whose files have
+different names.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Check file names that come from outside: from an upload, a peer or an archive.
+"""Checks file names that come from outside: from an upload, a peer or an archive.
 
 On Windows, `..\\x` and `C:x` leave a folder, `a:b` is a stream of `a`, `aux.csv` is a device,
 and `a.` is `a`. Windows and macOS ignore the case of letters, and macOS also how accents are
-encoded. A name is portable if it means one ordinary file on all three systems.
+encoded. A name is *portable* if it means one ordinary file on all three systems.
 
 A name that only this machine uses is checked by the rules of this system alone (`is_name`). So
 Linux accepts names that Windows would refuse.

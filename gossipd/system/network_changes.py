@@ -1,4 +1,4 @@
-"""Get a message from the kernel when this machine's addresses or routes change. Linux only."""
+"""Gets a message from the kernel when this machine's addresses or routes change. Linux only."""
 
 from __future__ import annotations
 

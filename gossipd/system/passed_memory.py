@@ -1,7 +1,8 @@
-"""Passes large tensors between a program and its daemon as an anonymous memory file (memfd), whose
-descriptor is sent over the control socket. That is faster than sending the bytes. Linux only.
+"""Passes large tensors between a program and its daemon as an anonymous memory file (memfd).
 
-Other systems would put such memory into a file on the disk, or cannot pass a descriptor.
+Its descriptor is sent over the control socket, which is faster than sending the bytes. This is for
+Linux only. Other systems would put such memory into a file on the disk, or cannot pass a
+descriptor.
 
 Rules kept here:
 - neither process maps the memory. The other process can truncate it at any time, which would kill a

@@ -1,4 +1,4 @@
-"""Make files and folders that no other user of this machine can use, and check that.
+"""Makes files and folders that no other user of this machine can use, and checks that.
 
 On Linux and macOS that is a mode without rights for the group and others. On Windows it is an
 access control list (ACL) for this user, the administrators and the system. That ACL inherits

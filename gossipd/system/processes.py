@@ -1,4 +1,4 @@
-"""Start, watch, pause and end processes.
+"""Starts, watches, pauses and ends processes.
 
 Windows differs in ways that callers must know:
 - `Popen.terminate` kills at once, so the process can save nothing. Ask a daemon to stop through its
@@ -7,11 +7,7 @@ Windows differs in ways that callers must know:
   `wait_for_parent` instead;
 - the python.exe of a virtual environment only launches the real interpreter. `start` runs the real
   interpreter directly, so `Popen.pid` is the child's `os.getpid()`, as on the other systems;
-- a *job object* is Windows' way to group processes, so that they can be ended together.
-
-This module hides these differences from the rest of gossipd. Most functions have one branch for
-Windows and one for POSIX systems (Linux and macOS). The helpers that exist on only one system are
-at the end of the file.
+- processes that must end together are in a job object, in place of a process group.
 """
 
 from __future__ import annotations
@@ -83,7 +79,6 @@ def popen_arguments(
     command = list(command)
     if sys.platform == "win32":
         # Windows needs three adjustments: the program's path, the output, and the creation flags.
-        # `variables` is the child's environment.
         variables = dict(os.environ if options.get("env") is None else options["env"])
         # In a virtual environment, skip its launcher and run the real interpreter. The variable
         # __PYVENV_LAUNCHER__ tells that interpreter which virtual environment to use.

@@ -1,5 +1,6 @@
-"""Finds the IPv4 address of this machine's default router in the system's routing table. No packet
-is sent.
+"""Finds the IPv4 address of this machine's default router in the system's routing table.
+
+No packet is sent.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
-"""Memory that two processes share, and that no other process can open.
+"""Creates and maps segments: memory that two processes share, and that no other can open.
 
-A *segment* is a block of such memory, represented by a file descriptor. `gossipd.system.channels`
-passes the descriptor to another process, and `mmap` maps it. The segment is freed with its last
-descriptor and mapping, even after a crash.
+A segment is represented by a file descriptor, which `gossipd.system.channels` passes to the other
+process. It is freed with its last descriptor and mapping, even after a crash.
 
 On Linux, a segment is a memfd, which has no file on the disk. On macOS it is a temporary file
 without a name, and on Windows a temporary file that cannot be opened again. These two systems may

@@ -1,5 +1,4 @@
-"""Splits and quotes command lines for this system's shell, and builds the shell commands that
-gossipd's error messages suggest to the user.
+"""Splits and quotes command lines for this system's shell, and builds the commands in remedies.
 
 Linux and macOS follow the POSIX shell. On Windows, a backslash is an ordinary character, and only
 double quotes group words. Suggested commands are written for PowerShell. They may contain a name

@@ -1,5 +1,4 @@
-"""Portable helpers for TCP sockets: binding, setting options, waiting for a socket in a thread, and
-reading the kernel's statistics of a connection.
+"""Binds, configures and waits for TCP sockets, and reads the kernel's statistics of a connection.
 
 Rules kept here:
 - no other program can take over a port at which this program listens;

@@ -1,4 +1,4 @@
-"""Keep a terminal's last row for a status, while other programs write to the rows above it.
+"""Keeps a terminal's last row for a status, while other programs write to the rows above it.
 
 The terminal is told to scroll without that row (DECSTBM of the VT100), as apt does. So a child has
 the real terminal, and its output, its input and Ctrl-C need not pass through this process.

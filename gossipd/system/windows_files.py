@@ -1,10 +1,7 @@
 """The Windows implementations for `gossipd.system.files`, `locks` and `private`, through pywin32.
 
-A file is *private* if its access control list (ACL) allows only this user, the administrators and
-the system. A *SID* is the security identifier of a user or group.
-
-Those modules import this one only when they need it, since a training script's Python may lack
-pywin32. All functions raise OSError.
+Those modules import this one only when they need it, since a script's Python may lack pywin32. All
+functions raise OSError.
 """
 
 # ruff: noqa: E402
