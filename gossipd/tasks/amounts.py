@@ -1,6 +1,6 @@
 """The task `amount`: each record has k numbers that are never negative, such as counts and costs.
 
-Theory of operation. The network's raw *output* is converted to the predicted amount, the *answer*.
+Theory of operation. The network's raw output is converted to the answer, the predicted amount.
 Below KNEE, this is Poisson regression: the answer is exponential in the output, and the loss is
 Poisson's deviance. From KNEE on, it is least squares: the answer is linear in the output. An
 exponential everywhere would give huge answers for unusual records, and would fit sums badly.

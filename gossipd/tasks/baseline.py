@@ -1,13 +1,11 @@
-"""Estimates the *baseline* hazard of a survival model. With it, a record's *score* (the model's
-output, a log hazard) becomes a hazard ratio, and the risks of the event by certain times.
+"""Estimates a survival model's baseline hazard, which turns scores into ratios and risks.
 
-Cox's loss does not determine how frequent the event is. So each *site* (a participant of a study,
-such as a hospital) estimates the baseline from its own training records when it exports a model.
-The exported file may leave the site, so it must not reveal single patients:
+Cox's loss does not determine how frequent the event is. So each site estimates the baseline from
+its own training records when it exports a model. The exported file may leave the site, so it must
+not reveal single patients:
 - the times are round numbers, never the times of records, and the hazards are rounded;
 - between two successive times, at least `least` patients had the event, and at least `least`
-  patients were followed up to the last time. A *group* is the records of one patient, which count
-  as one. `least` is the site's threshold for the records behind a shared number.
+  patients were followed up to the last time. A group of records counts as one patient.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""The task `class`: each record belongs to one of k classes, and the model's outputs are the k
-logits. `gossipd.tasks.task.Task` documents the methods.
+"""The task `class`: each record belongs to one of k classes, and the model outputs k logits.
 
-With two classes, the *event* is the positive class, to which sensitivity and a threshold refer. An
-*answer* is a prediction as the user sees it, here the probability of each class.
-
-A record's *truth* is its true class, by name. A `Scoring` has the event and the threshold.
+The answers are the classes' probabilities, and a truth is a class's name. `Task` documents the
+methods.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 """The arithmetic of times to an event: Cox's loss, Harrell's C-index, the cumulative hazard.
 
-A record has a `time` ≥ 0 and an `event`. The event is 1 if it happened at that time. It is 0 if the
-record was followed until that time without the event (the record is *censored*). A `score` is the
-model's output: the logarithm of the record's hazard, up to a constant.
+A record has a `time` ≥ 0 and an `event`, which is 1 if the event happened at that time, and 0 if
+the record was censored then.
 
 Rules kept here:
-- the records *at risk* at a time are the records with that time or a later time;
+- the records at risk at a time are the records with that time or a later time;
 - only the order of the times counts, not their unit;
 - each function sorts once, and takes O(n log n).
 """
@@ -27,7 +26,7 @@ def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     """Sort the records from the latest time to the earliest. At equal times, censored records come
     before events. So the records at risk for an event are a prefix of this order.
 
-    Returns three tensors [..., b]. The first is the sort order. A *tie* is a run of sorted records
+    Returns three tensors [..., b]. The first is the sort order. A *tie* is a series of records
     with the same time and event. For each sorted record, the second tensor has the start of its
     tie, and the third has the end (exclusive).
     """

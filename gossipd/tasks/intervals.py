@@ -1,26 +1,20 @@
-"""Computes the 95 % confidence interval of any metric on held-out records, and of the difference
-between two models.
+"""Computes the 95 % confidence interval of a figure, and of the difference between two models.
 
-Terms:
-- a *figure* is a metric, such as the accuracy;
-- a *share* is a figure that is a proportion, from 0 to 1;
-- a *group* is a set of records that belong together, such as the records of one patient;
-- a *block* is a random set of groups;
-- a block's *shift* is its contribution to the figure's error. The squares of all shifts sum to the
-  figure's variance.
+The groups of held-out records are divided at random into *blocks*. The figure is computed again
+without each block in turn: the delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So
+a figure need not be a mean over records, and the records of a group need not be independent. With
+many records, the figure is computed on each block alone instead, which gives the same estimate in
+one pass over the data.
 
-The figure is computed again without each block in turn: the delete-a-group jackknife (Kott, J.
-Official Statistics 17, 2001). So a figure need not be a mean over records, and the records of a
-group need not be independent. With many records, the figure is computed on each block alone
-instead, which gives the same estimate in one pass over the data.
+A block's *shift* is its contribution to the figure's error: the squares of all shifts sum to the
+figure's variance. A *margin* is the distance from the figure to one end of its interval.
 
 Example: 500 records of 200 patients give 50 blocks of 4 patients. The accuracy is computed 50
-times, each time without one block. The more these 50 values differ, the wider is the interval. A
-*margin* is the distance from the figure to one end of its interval.
+times, each time without one block. The more these 50 values differ, the wider is the interval.
 
 Rules kept here:
-- a share gets the interval of Agresti & Coull (1998) for its effective number of records (Korn &
-  Graubard, 1998), so a perfect score has an interval too;
+- a proportion gets the interval of Agresti & Coull (1998) for its effective number of records (Korn
+  & Graubard, 1998), so a perfect score has an interval too;
 - other figures and differences get Student's interval. On the side of a long tail, the interval is
   longer (Johnson, 1978), and has fewer degrees of freedom if a few blocks cause most of the
   variance (Satterthwaite, 1946);
@@ -45,7 +39,7 @@ Measure = Callable[["Tensor", "Tensor"], Mapping[str, float]]
 # The lowest and the highest value that a figure can have. The type also serves for the two ends of
 # an interval, and for its two margins.
 Bounds = tuple[float, float]
-SHARE: Bounds = (0.0, 1.0)
+SHARE: Bounds = (0.0, 1.0)  # of a proportion
 POSITIVE: Bounds = (0.0, math.inf)
 ANY: Bounds = (-math.inf, math.inf)
 
@@ -54,8 +48,8 @@ Z = 1.959964  # the 97.5 % quantile of the normal distribution
 # losses then cover less than 92 %.
 MIN_GROUPS = 10
 MIN_OF_CLASS = 5
-# A figure that is not a share needs this many wrong predictions. The loss of a model that is nearly
-# always right comes from its rare mistakes, which a small sample may lack.
+# A figure that is not a proportion needs this many wrong predictions. The loss of a model that is
+# nearly always right comes from its rare mistakes, which a small sample may lack.
 MIN_MISTAKES = 2
 # The number of blocks, normally and with more than MANY_OUTPUTS outputs. With b blocks, an
 # interval's width is uncertain by 1 / sqrt(2 b), which is 10 % and 13 %.
@@ -65,7 +59,7 @@ MANY_OUTPUTS = 1 << 16  # records times outputs per record
 # A figure is computed on a block alone only if each class has this many groups per block.
 MIN_IN_BLOCK = 10
 # The effective number of records is at most this multiple of the real number. That is reached by
-# the mean of two shares, if one of them has no variance.
+# the mean of two proportions, if one of them has no variance.
 MAX_EFFECTIVE = 4
 
 
@@ -306,8 +300,8 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
     ]
     below, above = _margins(Moments.of(shifts))
     if bounds == SHARE:
-        # Student's margins vanish if the shifts do, as for shares near 0 or 1. So they are raised
-        # to at least the margins that follow from the two shares' own intervals.
+        # Student's margins vanish if the shifts do, as for proportions near 0 or 1. So they are
+        # raised to at least the margins that follow from the two proportions' own intervals.
         least_below, least_above = _margins_of_shares(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
@@ -348,8 +342,8 @@ def _share_interval(share: float, moments: Moments, groups: int, records: int) -
 
 
 def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
-    """Return the margins below and above a difference of two shares, computed from the intervals of
-    the two shares (Newcombe, Statistics in Medicine 17, 1998, method 10).
+    """Return the margins below and above a difference of two proportions, computed from their own
+    intervals (Newcombe, Statistics in Medicine 17, 1998, method 10).
     """
     first = estimate(spread, SHARE)
     second = estimate(other, SHARE)

@@ -1,9 +1,8 @@
-"""Tests whether a model has learnt anything: whether it beats a baseline that ignores the inputs
-(the *constant* answer) by more than chance.
+"""Tests whether a model beats the constant answer by more than chance.
 
 The result, the model's *lead*, is a z-score: it is about N(0, 1) if outputs and targets are
-unrelated. It is computed at every evaluation, so it must be cheap, and uses no resampling. The
-records of one *group*, such as one patient, count as one observation.
+unrelated. It is computed at every evaluation, so it must be cheap, and uses no resampling. A group
+of records counts as one observation.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ if TYPE_CHECKING:
 
 
 def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
-    """Return the lead. `seen` has the model's predictions, and `constant` has the baseline's
-    predictions for the same records.
+    """Return the lead. `seen` has the model's predictions, and `constant` has the constant answer
+    for the same records.
 
     The test measures how closely the ranks of the outputs follow the targets. For two classes, this
     is the Mann-Whitney test of the AUROC. If the task cannot pair outputs with targets, the test
-    measures how much lower the model's loss is than the baseline's.
+    measures how much lower the model's loss is than the constant answer's.
     """
     if not seen.outputs.isfinite().all():
         return 0.0

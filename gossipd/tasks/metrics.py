@@ -1,16 +1,15 @@
-"""Defines the metrics, such as AUROC and R², that are computed on held-out records. Loss and
-accuracy are not here, because each task computes them itself. A *figure* is any of these numbers:
-loss, accuracy or a metric.
+"""Defines the metrics, such as AUROC and R², that are computed on held-out records.
 
-A metric is one function in this file:
+Loss and accuracy are not here, because each task computes them itself. A metric is one function in
+this file:
 
     @metric("value", larger_is_better=False)
     def largest_error(outputs: Tensor, y: Tensor) -> float:
         return float((outputs - y).abs().max())
 
 The function gets the outputs (float32 [n, k]) and targets of all held-out records at once, on the
-CPU. So a metric need not be a mean over records. With two classes, the *event* (the positive class)
-is class 1. Predicted numbers are in the scale of their column's unit (`gossipd.tasks.scoring`).
+CPU. So a metric need not be a mean over records. With two classes, the event is class 1. Predicted
+numbers are in the scale of their column's unit (`gossipd.tasks.scoring`).
 
 The function returns NaN if the metric does not apply to the records, and the metric is then left
 out. Otherwise its value appears under the function's name in `Evaluation.figures`. The status, the
@@ -167,7 +166,7 @@ def average_precision(outputs: Tensor, y: Tensor) -> float:
     bounds=SHARE,
 )
 def sensitivity(outputs: Tensor, y: Tensor) -> float:
-    """The share of the events that the model finds."""
+    """The fraction of the events that the model finds."""
     return risks(outputs, y).recall(of_events=True)
 
 
@@ -238,7 +237,7 @@ def calibration_error(outputs: Tensor, y: Tensor) -> float:
 
 @metric("value", "amount", larger_is_better=True, title="R²", bounds=(-math.inf, 1.0))
 def r2(outputs: Tensor, y: Tensor) -> float:
-    """The share of the variance that the model explains; the mean of the columns that vary."""
+    """The fraction of the variance that the model explains; the mean of the columns that vary."""
     truth = y.double()
     unexplained = (outputs - truth).square().sum(0)
     explained = 1 - unexplained / (truth - truth.mean(0)).square().sum(0)

@@ -1,8 +1,7 @@
-"""The task `labels`, or multi-label classification: any of k labels can apply to a record, and the
-model's outputs are the k logits. `gossipd.tasks.task.Task` documents the methods.
+"""The task `labels`: any of k labels can apply to a record, and the model outputs k logits.
 
-An *answer* is a prediction as the user sees it, here the probability of each label. A *truth* is a
-record's target, as numbers by label.
+The answers are the labels' probabilities, and a truth has a number for each label. `Task` documents
+the methods.
 """
 
 from __future__ import annotations
@@ -24,12 +23,11 @@ class MultiLabel(Task):
     the k labels, and the accuracy is the fraction of correct labels.
     """
 
-    # The value of `data.target`, and three descriptions for help texts and reports.
     name = "labels"
     title = "multi-label classification"
     predicts = "0 or 1 for each of several labels"
     loss_name = "binary cross-entropy"
-    main_metric = "accuracy"  # the metric by which all releases of gossipd can compare models
+    main_metric = "accuracy"
     gives_probabilities = True
     several_columns = "all are yes/no"  # completes "several columns can be predicted if …"
 

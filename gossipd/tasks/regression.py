@@ -1,9 +1,7 @@
-"""The task `value`, or regression: each record has k numbers, and the model's outputs estimate
-them. `gossipd.tasks.task.Task` documents the methods.
+"""The task `value`, or regression: each record has k numbers, which the model's outputs estimate.
 
 The job gives each column of a table a `typical` value and a `spread`, which act as its mean and
-standard deviation. An *answer* is a prediction in the column's own unit, and a *truth* is a
-record's target.
+standard deviation. Answers are in the column's own unit. `Task` documents the methods.
 """
 
 from __future__ import annotations
@@ -30,7 +28,6 @@ class Regression(Task):
     predicts = "one or more numbers; mean squared error"
     loss_name = "mean squared error"
     several_columns = "all are numbers"  # completes "several columns can be predicted if …"
-    # `gossipd init` derives a new job's learning rate and weight penalty from these.
     drafted_rate = 0.02
     drafted_penalty = 160.0
 
@@ -55,7 +52,7 @@ class Regression(Task):
         return outputs * spreads, y * spreads
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """Return the best output that ignores the inputs, which serves as a baseline."""
+        """Return the constant answer: the mean."""
         return y.mean(0)
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:

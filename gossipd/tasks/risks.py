@@ -1,5 +1,4 @@
 """Computes the metrics of classification, such as AUROC, F1 and the Brier score, with numpy.
-`gossipd.tasks.metrics` registers them by name.
 
 Each output is treated as a yes/no *question* about a record: is the record of this class, or does
 this label apply? Two classes make only one question, about the second class. An *event* is a record

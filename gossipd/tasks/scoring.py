@@ -1,16 +1,10 @@
-"""Computes a model's loss, accuracy and other metrics from its outputs on some records. It also
-computes them for the *constant answer*, a baseline that ignores the inputs.
+"""Computes a model's figures from its outputs on some records, and those of the constant answer.
 
     scoring = Scoring.of(task, classes=("died", "survived"))
     seen = Predictions(outputs, y)
     scoring.figures(seen), scoring.figures(scoring.constant(seen, y_train))
 
-A *figure* is "loss", "accuracy" or the name of a metric. It need not be a mean over records. With
-two classes, the *event* is the positive class. The argument `seen` is always a model's predictions
-on the records.
-
-A `Task` is the kind of target, such as classification or survival. Survival has events in another
-sense: there, `task.has_events` is true, and an event is what the model predicts the time to.
+A figure's name is "loss", "accuracy" or that of a metric. It need not be a mean over records.
 """
 
 from __future__ import annotations
@@ -48,8 +42,7 @@ class Predictions:
 
     - `outputs`: float32 [n, k];
     - `y`: the records' targets;
-    - `groups`: int64 [n], equal for records that belong together, such as those of one patient.
-      None if all records are independent.
+    - `groups`: int64 [n], equal within a group of records. None if all records are independent.
     """
 
     outputs: Tensor
@@ -105,9 +98,7 @@ class Scoring:
 
     task: Task
     event: int = 1
-    """With two classes, the index of the positive class, to which sensitivity and average precision
-    refer.
-    """
+    """With two classes, the index of the event."""
     event_name: str = ""
     """The name of that class; '' unless there are two classes with names."""
     spreads: tuple[float, ...] = ()
@@ -167,10 +158,7 @@ class Scoring:
         return self._finite(["accuracy", "loss", *metrics_of(self.task)], seen)
 
     def constant(self, seen: Predictions, y_train: Tensor) -> Predictions:
-        """Return the baseline's predictions for the same records. The baseline gives every record
-        the output that fits the training targets `y_train` best, such as the class frequencies or
-        the mean.
-        """
+        """Return the constant answer of the training targets `y_train`, for the same records."""
         answer = self.task.constant(y_train.cpu(), seen.width)
         return replace(seen, outputs=answer.expand(len(seen), -1))
 

@@ -1,16 +1,11 @@
 """The task `survival`: the time to an event, which some records have not had yet.
 
-The model's single output is the logarithm of a record's hazard, up to a constant (Cox's model; with
-a neural network it is DeepSurv, Katzman et al., 2018). Records are compared only within a batch of
-one *site*, a participant such as a hospital. So each site may have its own baseline hazard, as in a
-Cox model that is stratified by site.
+The model's single output is the score (Cox's model; with a neural network it is DeepSurv, Katzman
+et al., 2018). Records are compared only within a batch of one site. So each site may have its own
+baseline hazard, as in a Cox model that is stratified by site.
 
-`gossipd.tasks.task.Task` documents the methods. An *answer* is a prediction as the user sees it.
 With a `Baseline`, the answers are a hazard ratio and the risks by certain times. Without it, the
-only answer is a relative hazard.
-
-A record is *censored* if its observation ended before the event. Its *score* is the model's output.
-In each method, `y[:, 0]` are the times, and `y[:, 1]` is 1 for an event and 0 otherwise.
+only answer is a relative hazard. `Task` documents the methods.
 """
 
 from __future__ import annotations
@@ -133,7 +128,6 @@ class Survival(Task):
             for name, column in columns.items()
             if column.get("predict") and not column.get("events")
         ]
-        # A group is the records of one patient. Without groups, each record is its own group.
         groups = torch.arange(len(seen)) if seen.groups is None else seen.groups
         unit = units[0] if units else ""
         fitted = Baseline.fitted(seen.outputs[:, 0], seen.y, groups, unit=unit, least=least)

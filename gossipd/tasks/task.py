@@ -1,15 +1,8 @@
-"""Defines `Task`, the interface for one kind of prediction, such as classification or regression. A
-task checks the targets, computes the loss, and converts a model's outputs to answers.
-
-Terms:
-- a *record* is one example, and a *figure* is a metric;
-- an *answer* is a prediction as the user sees it, such as a probability or a number in its unit;
-- a *truth* is a record's target as the user sees it;
-- the *constant answer* is a baseline that gives all records the same output.
+"""Defines `Task`, which checks targets, computes the loss, and converts outputs to answers.
 
 Shapes: a model's `outputs` are float [..., b, k] for b records. Targets `y` are int64 [..., b] if
-the task has classes, and otherwise float32 [..., b, m]; m need not equal k. gossipd's simulator
-uses the leading dimensions to compute many models at once.
+the task has classes, and otherwise float32 [..., b, m]; m need not equal k. The laboratory uses the
+leading dimensions to compute many models at once.
 """
 
 from __future__ import annotations
@@ -110,7 +103,7 @@ class Task(ABC):
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
         """The loss of each record, float32 [..., b], for float32 outputs.
 
-        If `has_own_losses` is false, this is the record's term in the joint loss of the b records,
+        If `has_own_losses` is false, this is the record's term in the common loss of the b records,
         and the task must override `batch_losses`.
         """
 

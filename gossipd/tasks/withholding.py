@@ -1,14 +1,14 @@
-"""Decides whether a metric (a *figure*) may be sent to other peers. A figure that was computed from
-only a few records could reveal them, so it is *withheld*. The minimum number of records is the
-peer's setting `share.least_records`.
+"""Decides whether a figure may be sent to other peers, by the threshold for small cells.
+
+A figure that was computed from only a few records could reveal them, so it is withheld.
 
 Rules kept here:
-- the records of one *group*, such as one patient, count as one record;
+- a group of records counts as one record;
 - for a figure that treats the classes separately (AUROC, sensitivity), the rarest class must have
   enough records. This applies to every figure that is not known to be a mean over all records;
 - for all figures of a survival task, there must be enough records with an event;
 - an unknown number of records counts as too small;
-- a minimum of 0 or 1 withholds nothing.
+- a threshold of 0 or 1 withholds nothing.
 """
 
 from __future__ import annotations
