@@ -1,8 +1,8 @@
-"""The types of the control API's results, errors and events, in a module for each subject. The
-*control API* is the JSON-RPC interface through which programs such as `gossipctl` use a daemon.
+"""The types of the control API's results, errors and events, in a module for each subject.
 
-The daemon builds values of these types, and clients read them. The method `rpc.discover` and the
-manual's reference are generated from the types.
+The daemon builds values of these types, and clients such as `gossipctl` read them over JSON-RPC.
+The method `rpc.discover` and the manual's reference are generated from the types, so their
+docstrings and annotations are texts for users.
 
 Rules kept here:
 - these modules import only the standard library and each other;

@@ -1,12 +1,4 @@
-"""The result types of `job.show` and `job.approve`: a job, and what approving it would allow.
-
-A *job* says what all peers train, and a *run* is one training of it. The *leader* is the peer that
-has submitted the job. A peer uses its data for a job only after its *owner*, the person who runs
-it, has given an *approval*. A *study* is a job that names its participants, the *sites*; its
-*totals* are exact sums over all sites. With *secure aggregation*, peers mask their updates, so that
-only the sum of a group is revealed. The *threshold for small numbers* is the fewest records on
-which a shared statistic may rest. A *base* is a pretrained model.
-"""
+"""The result types of `job.show` and `job.approve`: a job, and what approving it would allow."""
 
 from typing import Annotated, Any, NotRequired, TypedDict
 

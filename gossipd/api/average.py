@@ -1,6 +1,4 @@
-"""The reasons for which the method `average`, which averages tensors across peers, can fail to
-return a mean. docs/programming/average.md explains them.
-"""
+"""The reasons why the method `average` can fail. docs/programming/average.md explains them."""
 
 from typing import Literal
 

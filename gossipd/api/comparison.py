@@ -1,9 +1,7 @@
 """The types for the results of `gossipctl compare`, which `job.record` returns unchanged.
 
-That command shows a *site* (one participant) what it has gained by taking part. It compares the
-*joint model*, which all sites have trained together, with other models, such as a model trained on
-the site's data alone. A *record* is one example in the data, and *held-out* records are not used
-for training. A *figure* is the value of a metric, such as an accuracy.
+That command shows a site what it has gained by taking part. It compares the joint model with
+others, such as a model trained on the site's data alone.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,9 +1,6 @@
-"""The types for a study's descriptive statistics: Table 1 and the survival curves.
+"""The types for Table 1 and the survival curves, which cover the records of all sites of a study.
 
-A *study* is a job that names its participants, the *sites*. The statistics cover the *records*
-(table rows) of all sites. *Table 1* is the table of a medical paper that describes the patients, by
-group. A number is null if it does not exist, or if it is *withheld* because it rests on so few
-records that it could reveal a person.
+A number is null if it does not exist, or if it is withheld by the threshold for small cells.
 """
 
 from typing import Annotated, NotRequired, TypedDict

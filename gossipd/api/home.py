@@ -1,10 +1,6 @@
-"""The result types of `home.*` and `steps.studies`, which list, export and delete the studies of
-the user who runs the daemon.
+"""The result types of `home.*` and `steps.studies`, which list, export and delete studies.
 
-A *study* is a training job that names its participants. A *data directory* is the folder with a
-peer's keys, state and checkpoints. It belongs to one network, so a user who takes part in several
-networks has several data directories. The *audit log* lists a peer's approvals, changes and
-exports.
+They cover all data directories of the user who runs the daemon.
 """
 
 from typing import Annotated, TypedDict

@@ -1,9 +1,6 @@
 """The result types of the methods that list, submit and control jobs.
 
-A *job* says what all peers of a network train, and how. Each submission makes a new *version* of
-it; the peer that submits is its *author*. An *order* pauses, stops, removes or resumes a job at all
-peers. Each peer's *owner*, the person who runs it, approves or declines a job, and can withdraw
-from it later. A *study* is a job that names its participants, the *sites*.
+An *order* pauses, stops, removes or resumes a job at all peers.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,10 +1,4 @@
-"""The types for the metrics of training rounds and of models, which several results and events
-share.
-
-A *figure* is a measured value, such as a loss or a duration. A *run* is one training of a job. In
-each of its *rounds*, a peer trains on its own data, and then *exchanges* models with other peers.
-*Held-out records* are the examples on which a peer evaluates and does not train.
-"""
+"""The types for the metrics of rounds and of models, which several results and events share."""
 
 from collections.abc import Mapping
 from typing import Annotated, NotRequired, TypedDict

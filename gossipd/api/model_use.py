@@ -1,9 +1,7 @@
 """The types of the methods that use a trained model's file, without joining a network.
 
-These methods describe the model, predict for one *record* (one example, such as a table's row), or
-*validate* the model: they measure it on records whose *outcome*, the predicted column, is known. A
-model's *answer* is its prediction. A *figure* is the value of a metric. The *owner* is the person
-whose data are used, and the *page* is gossipd's interface in the browser.
+These methods describe the model, predict for one record, or validate the model on records whose
+outcome is known. A model's *answer* is its prediction.
 """
 
 from typing import Annotated, Literal, TypedDict

@@ -1,8 +1,4 @@
-"""The result types of the methods that evaluate, export, import and delete models.
-
-A *run* is one training of a job, with its own checkpoints. *Held-out records* are the examples on
-which a peer evaluates and does not train. A *figure* is the value of a metric.
-"""
+"""The result types of the methods that evaluate, export, import and delete models."""
 
 from collections.abc import Mapping
 from typing import Annotated, NotRequired, TypedDict

@@ -1,10 +1,6 @@
 """The result types of `overlay.*` and `network.*`: members, graphs, tickets and keys.
 
-A *member* is a peer that was admitted to the network, with a secret text called a *ticket*. An
-*issuer* is a member that may make tickets. A *revoked* member is excluded for good. The *overlay*
-is the members and their connections, the *links*; *plain* links use no certificates. A *topology*
-is a graph of the members, such as the graph that says who averages models with whom. A *deputy* has
-a copy of the network's key, and can take over from the network's founder.
+In a network of *plain* links, members use no certificates.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,10 +1,4 @@
-"""The result types of `node.*` and `events.*`, which describe the daemon itself.
-
-The API calls the daemon that answers the *node*. A *link* is its lasting connection to another
-member of the network, which is then a *neighbour*. The *doctor* (`gossipctl doctor`) is a series of
-checks for what may keep this peer from training. A *base* is a job's pretrained model. An *event*
-tells clients that something has happened in the daemon.
-"""
+"""The result types of `node.*` and `events.*`, which describe the daemon itself."""
 
 from typing import Annotated, Any, TypedDict
 

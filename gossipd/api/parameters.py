@@ -1,9 +1,4 @@
-"""Type aliases for the parameters that several methods of the control API share.
-
-Each alias has the parameter's type, and the description that the API's reference shows. A *run* is
-one training of a job, a *member* is a peer of the network, and an *owner* is the person who runs a
-peer.
-"""
+"""Type aliases for parameters that several methods share, with the reference's description."""
 
 from typing import Annotated, Any
 

@@ -1,19 +1,12 @@
 """The result types that show an owner how gossipd reads their data, before any training.
 
-The methods `steps.*` return them to the *page*, the peer's interface in the browser. They also show
-how data fit a trained model (`gossipd.api.model_use`). They quote cells of the owner's table, so
-they are shown only to that owner, and never sent to other peers.
+The methods `steps.*` return them to the page. They also show how data fit a trained model
+(`gossipd.api.model_use`). They quote cells of the owner's table, so they are shown only to that
+owner, and never sent to other peers.
 
-Terms:
-- a *study* is a training job that names the institutions that take part, its *sites*;
-- an *owner* is the person who runs a site's peer and decides about its data;
-- the *founder* is the owner who sets up the study. gossipd proposes the study's columns from the
-  founder's table, and this proposal is the *draft*;
-- a column has a *name* in the study, and a *heading* in an owner's table. The two may differ;
-- a column's *kind* says how its cells are read, for example as a number or as a category;
-- *matching* maps an owner's headings, values and units to those of the study, for example the
-  heading "Sex" to the name "sex", and the cell "F" to the value "female";
-- an *amendment* is a new version of a study.
+A column's *kind* says how its cells are read, for example as a number or as a category. A matching
+maps, for example, the heading "Sex" to the name "sex", and the cell "F" to the value "female". An
+*amendment* is a new version of a study.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,9 +1,7 @@
-"""The result types of `privacy.*`: what this peer has sent to others, what that can reveal about
-its data, and which limits apply.
+"""The result types of `privacy.*`: what this peer has sent, what that reveals, and its limits.
 
-A *record* is one example in the data. The *owner* is the person who runs the peer. With
-differential privacy, each training step *spends* privacy: it raises *epsilon*, the bound on what
-can be learned about one record. The *account* is the daemon's count of what was spent.
+With differential privacy, each training step raises ε. The *account* is the daemon's count of what
+was spent in this way.
 """
 
 from typing import Annotated, NotRequired, TypedDict

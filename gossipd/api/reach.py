@@ -1,7 +1,4 @@
-"""The result type of `steps.reach`, which sets how the other sites connect to the founder's peer.
-
-The *founder* is the person who sets up a study, and the *sites* are the study's participants.
-"""
+"""The result type of `steps.reach`, which sets how other sites connect to the founder's peer."""
 
 from typing import Annotated, TypedDict
 

@@ -1,10 +1,7 @@
-"""The result types of `job.record`, which returns a run's provenance: who has trained its model,
-and what happened meanwhile.
+"""The result types of `job.record`: a run's provenance, and its history at this peer.
 
-A *run* is one training of a job, and a *site* is one participant. A site's *part* is its
-contribution to a model, such as its rounds and its number of training examples. The word *record*
-has two meanings here. In the method's name, `RunRecord` and `SignedRecord`, it is the written
-account of a run. In "whose records", it is one example in a site's data.
+The API's names `RunRecord` and `SignedRecord` mean these accounts of a run, not records of data. A
+site's "part" in a model is its contribution, such as its rounds and its number of records.
 """
 
 from typing import Annotated, Any, NotRequired, TypedDict

@@ -1,9 +1,7 @@
-"""The types for the regression that a study fits on the data of all its participants.
+"""The types for the regression that a study fits on the records of all its sites.
 
-A *study* is a job that names its participants. A *record* is one row of their tables, and the
-*outcome* is the predicted column. A *term* is one coefficient of the regression. An *arm* is the
-group of records with one value of the compared column, such as one treatment. Results that gossipd
-0.3.0 has computed lack the optional keys.
+A term is one coefficient. An *arm* is the records with one value of the compared column, such as
+one treatment. Results that gossipd 0.3.0 has computed lack the optional keys.
 """
 
 from typing import Annotated, NotRequired, TypedDict

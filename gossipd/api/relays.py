@@ -1,8 +1,4 @@
-"""The result types of `relay.*`, which list, add and remove relays.
-
-A *relay* is a member of the network that does not train. It only forwards connections between
-members that cannot dial each other.
-"""
+"""The result types of `relay.*`, which list, add and remove relay-only members."""
 
 from typing import Annotated, TypedDict
 

@@ -1,7 +1,7 @@
 """Functions with which a client reads results from a daemon of an earlier release.
 
-The types of this package declare the keys of the current release. An older daemon's result, here
-called its *answer*, may lack some of these keys, even keys that are declared as required.
+The types of this package declare the keys of the current release. An older daemon's answer may lack
+some of these keys, even keys that are declared as required.
 """
 
 from collections.abc import Mapping

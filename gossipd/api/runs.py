@@ -1,9 +1,6 @@
 """The result types of `job.runs`, which lists a job's runs with their settings and results.
 
-A *run* is one training of a job. An *owner* is the person who runs a peer, and a *site* is such a
-participant in a study. A study's *answer* is its evaluation and statistics. The runs of a training
-script are shown as a table, with one *row* for each run. A script's *config* holds its
-hyperparameters, and the *settings* are those of the job.
+The runs of a script are shown as a table, with one row for each run.
 """
 
 from typing import Annotated, Any, TypedDict

@@ -1,5 +1,4 @@
-"""Turns the types that `gossipd.api` declares into JSON Schema (draft 7, which OpenRPC uses), for
-the API's machine-readable description.
+"""Turns the types of `gossipd.api` into JSON Schema (draft 7, which OpenRPC uses).
 
 An object's schema allows further keys, so that a client accepts the answers of later releases.
 """

@@ -1,10 +1,4 @@
-"""The result types of `script.*`, with which a training script finds the run that it belongs to.
-
-A *script* is a user's own training program, attached to the daemon. A *run* is one training by all
-peers. The script's *config* holds the hyperparameters that it declares with `gossipd.config`. An
-*experiment* is all runs with one config, such as the folds of a cross-validation. A run's *record*
-is what the daemon stores about it.
-"""
+"""The result types of `script.*`, with which a script finds the run that it belongs to."""
 
 from typing import Annotated, Any, TypedDict
 

@@ -1,9 +1,7 @@
-"""The result types of the methods with which sites show each other what they have gained by
-training together.
+"""The result types of the methods with which sites show each other what they have gained.
 
-A *site* is one participant. Each site compares the jointly trained model with other models on its
-*held-out records*, the examples that it does not train on. It may then show its *figures*, the
-values of the metrics, to the other sites. A figure is *withheld* if it rests on too few records.
+Each site compares the joint model with other models on its held-out records. It may then show its
+figures to the other sites, except those that rest on too few records.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,16 +1,8 @@
-"""The result types of `steps.*`, the methods behind the *page*, a peer's interface in the browser.
+"""The result types of `steps.*`, the methods behind the page.
 
-The page leads the *owner*, the person who runs the peer, through the *steps* of a study, such as
-choosing data and approving. These types say which step the owner has reached, and what they have
-entered.
-
-Terms:
-- a *study* is a training job that names its participants, the *sites*. The *founder* sets it up;
-- a study's *terms* are the conditions that an owner reads before approving it;
-- a study's *answer* is its evaluation and statistics;
-- a column has a *name* in the study, and a *heading* in an owner's table;
-- the *threshold for small numbers* is the fewest table rows on which a shared statistic may rest. A
-  statistic on fewer rows is *withheld*.
+The page leads the owner through the steps of a study, such as choosing data and approving. These
+types say which step the owner has reached, and what they have entered. A study's *terms* are the
+conditions that an owner reads before approving it.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,10 +1,6 @@
 """The result types of `job.results` and `job.total`: what all sites of a study compute together.
 
-A *study* is a job that names its participants, the *sites*. A *total* is an exact sum over all
-sites, to which each site adds its *term*. The study's *answer* is its evaluation and statistics,
-computed from totals. *Pooled* means over the *records* (examples) of all sites. The *joint model*
-is the model that the sites have trained together. A *figure* is the value of a metric, and a
-*notice* is a site's signed message to all others.
+Each site adds its *term* to a total. *Pooled* means over the records of all sites.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,7 +1,6 @@
 """The result types of `token.*` and `dashboard.open`, which grant access to the control API.
 
-A *token* is a secret with which a client proves that it may call the API. A *named* token can be
-listed and revoked by its name. The *dashboard* shows a peer's charts in the browser.
+A named token can be listed and revoked by its name.
 """
 
 from typing import Annotated, TypedDict

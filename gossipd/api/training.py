@@ -1,13 +1,4 @@
-"""The result types of `train.*` and `metrics.get`, which describe and control the training at this
-peer.
-
-A *run* is one training of a job. In each of its *rounds*, a peer trains on its own data, and then
-averages its model with those of its *neighbours*, the peers to which it is connected. The *merge*
-is the averaging after the last round, which gives all peers the same *joint model*. The *learner*
-is the daemon's training process, and the *owner* is the person who runs the peer. A *study* is a
-job that names its participants, the *sites*; its *roster* lists them. A *figure* is a measured
-value, and *held-out records* are the examples on which a peer evaluates and does not train.
-"""
+"""The result types of `train.*` and `metrics.get`, about the training at this peer."""
 
 from typing import Annotated, TypedDict
 

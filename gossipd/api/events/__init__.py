@@ -1,9 +1,7 @@
-"""The events of the control API, and the type of the data of each kind of event.
+"""The events by which the daemon tells clients what has happened, and the types of their data.
 
-An *event* tells clients that something has happened in the daemon. Its *kind* is its name.
-
-Each module of this package maps its kinds to their data types in two dicts. The dict WARNINGS has
-the kinds that the peer's owner should check, which the daemon logs as warnings.
+Each module maps its kinds of event to their data types in two dicts, INFORMATION and WARNINGS. The
+owner should check the kinds in WARNINGS, which the daemon logs as warnings.
 
 `from` is a keyword of Python, so a class body cannot declare a key of that name. Such a key is
 declared in a base class that is made by calling `TypedDict`.

@@ -1,11 +1,6 @@
 """The data types of the events about jobs, studies, their data and their privacy.
 
-A *job* says what all peers train, and a *run* is one training of it. An *owner* is the person who
-runs a peer, and must approve a job. A *study* is a job that names its participants, the *sites*.
-Its *answer* is its evaluation and statistics, computed from *totals*, which are exact sums over all
-sites. A *base* is a pretrained model. The *learner* is the daemon's training process. A *masked
-sum* is one sum of secure aggregation, and the *circle* is the set of members that the owner has
-approved for such sums.
+The events `circle.*` are about the members that the owner has approved for secure sums.
 """
 
 from collections.abc import Mapping

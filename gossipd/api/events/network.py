@@ -1,11 +1,4 @@
-"""The data types of the events about members, links, certificates and averages.
-
-A *member* is a peer that was admitted to the network, with a secret text called a *ticket*. A
-*link* is a lasting connection to another member, which is then a *neighbour*. A *relay* forwards
-connections between members that cannot dial each other. The *founder* has made the network and
-holds the key of its certificate authority; a *deputy* has a copy of that key. A *site* is a
-participant that a study names. An *average* is one call of the method `average`.
-"""
+"""The data types of the events about members, links, certificates and the method `average`."""
 
 from collections.abc import Mapping
 from typing import Annotated, NotRequired, TypedDict

@@ -1,8 +1,4 @@
-"""The data types of the events about the daemon itself: its storage, its settings and its clock.
-
-In the API, the *node* is the daemon to which a client is connected. Its *owner* is the person who
-runs it.
-"""
+"""The data types of the events about the daemon itself: its storage, its settings and its clock."""
 
 from collections.abc import Mapping
 from typing import Annotated, Literal, TypedDict

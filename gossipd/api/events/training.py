@@ -1,10 +1,4 @@
-"""The data types of the events about the training at this peer.
-
-A *run* is one training of a job. In each of its *rounds*, a peer trains on its own data, and then
-averages its model with those of its *neighbours*, the peers to which it is connected. The *learner*
-is the daemon's training process. A *script* is a training program of the peer's *owner*, the person
-who runs it. A *robust rule* is a way to average that limits the influence of Byzantine peers.
-"""
+"""The data types of the events about the training at this peer."""
 
 from collections.abc import Mapping
 from typing import Annotated, TypedDict
