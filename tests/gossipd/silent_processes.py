@@ -6,7 +6,7 @@ import torch
 from torch import distributed, nn
 
 import gossipd
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 
 distributed.init_process_group("gloo")
 torch.manual_seed(0)
@@ -24,5 +24,5 @@ while not peer.finished:
     (model(torch.randn(8, 4)) - target).square().mean().backward()
     optimizer.step()
     optimizer.zero_grad()
-assert all((local_part(weight).abs() < 1).all() for weight in model.parameters())
+assert all((local_shard(weight).abs() < 1).all() for weight in model.parameters())
 distributed.destroy_process_group()

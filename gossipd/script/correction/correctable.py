@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.step_hooks import runs_hooks
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 
 if TYPE_CHECKING:
@@ -28,8 +28,8 @@ SEGMENT_BYTES = 8
 SCRIPT_BYTES = 12
 # SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
 # memory that is free before the first step. Both are guesses: training needs the rest.
-MAX_MEMORY_SHARE = 0.25
-MAX_FREE_SHARE = 0.5
+MAX_MEMORY_FRACTION = 0.25
+MAX_FREE_FRACTION = 0.5
 
 # By device: the bytes that an earlier check has accepted. When the script attaches again, these
 # bytes may be in use already, so they are not checked again.
@@ -67,7 +67,7 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
     # The script's own bytes are on each weight's device. A single process on the CPU is not
     # counted; see SCRIPT_BYTES.
-    for weight in map(local_part, parameters):
+    for weight in map(local_shard, parameters):
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")
@@ -84,7 +84,7 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
             place = "machine"
             free = free_memory_bytes()
             total = usable_memory_bytes()
-        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
+        if size > min(MAX_MEMORY_FRACTION * total, MAX_FREE_FRACTION * free):
             return (
                 f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
                 f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"

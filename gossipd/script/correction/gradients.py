@@ -37,7 +37,7 @@ from gossipd.script.correction.step_scale import ScaledRates, kind_of
 from gossipd.script.hooks.gradient_hooks import GradientHooks
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.buckets import MAX_VALUES, PIECE_VALUES, Bucket, batches, on_host, pieces
-from gossipd.script.model.tensors import is_distributed, local_part, own_parts
+from gossipd.script.model.tensors import is_distributed, local_shard, own_shards
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.transport.segments import Segments
 
@@ -59,7 +59,7 @@ class _Slot:
 
 
 @dataclass(slots=True, eq=False)
-class _Group:
+class _Bundle:
     """Slots that share a bucket, and their flat tensors. The slots' sums are views of `total`."""
 
     bucket: Bucket
@@ -109,7 +109,7 @@ class GradientCorrection:
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
-        self._groups: list[_Group] = []
+        self._bundles: list[_Bundle] = []
         self._is_in_place = False  # whether the sums are stored directly in the shared memory
         self._is_mean_written = False  # true from `write_mean` until the next `begin_turn`
         # By fused optimizer: how many steps of the current sum GradScaler has skipped.
@@ -140,8 +140,8 @@ class GradientCorrection:
             self._clear_sums()
         self._is_mean_written = False
         self._drop_lookaheads()
-        for group in self._groups:
-            group.correction = None
+        for bundle in self._bundles:
+            bundle.correction = None
         # Only the first process knows whether there is a correction, so it tells the others.
         if self._ranks.share(shared is not None):
             self._load(shared, weights)
@@ -170,7 +170,7 @@ class GradientCorrection:
         """Leave the gradients as they are until the next turn, and free the memory."""
         self._rates.restore()
         self._slots = {}
-        self._groups = []
+        self._bundles = []
         self._skipped.clear()
 
     def join_step(self, optimizer: Any) -> None:
@@ -224,16 +224,16 @@ class GradientCorrection:
             if gradient is None or gradient.layout != torch.strided:
                 continue
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
-            local = gradient if is_plain else local_part(gradient)
+            local = gradient if is_plain else local_shard(gradient)
             by_kind.setdefault((sign, local.dtype), {})[slot] = local
-        self._regroup_if_moved()
+        self._rebundle_if_moved()
         for (sign, dtype), gradients in by_kind.items():
-            for group in self._groups:
-                self._correct_group(group, optimizer, gradients, sign=sign, dtype=dtype)
+            for bundle in self._bundles:
+                self._correct_bundle(bundle, optimizer, gradients, sign=sign, dtype=dtype)
 
-    def _correct_group(
+    def _correct_bundle(
         self,
-        group: _Group,
+        bundle: _Bundle,
         optimizer: Any,
         gradients: dict[_Slot, Tensor],
         *,
@@ -244,28 +244,28 @@ class GradientCorrection:
         which changes nothing."""
         import torch
 
-        slot_gradients = [gradients.get(slot) for slot in group.slots]
+        slot_gradients = [gradients.get(slot) for slot in bundle.slots]
         if not (present := [part for part in slot_gradients if part is not None]):
             return
         # Copy the gradients into one flat tensor, correct that, and copy it back. The prepared
         # workspace can be used if every slot has a plain gradient of the bucket's dtype.
-        fits_workspace = dtype == group.bucket.dtype and all(
+        fits_workspace = dtype == bundle.bucket.dtype and all(
             type(part) is torch.Tensor for part in slot_gradients
         )
-        if group.workspace is not None and fits_workspace:
-            flat, views = group.workspace
+        if bundle.workspace is not None and fits_workspace:
+            flat, views = bundle.workspace
             torch._foreach_copy_(views, present)
-            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
-            if group.correction is not None:
+            self._correct_flat(bundle, optimizer, flat, slot_gradients, sign)
+            if bundle.correction is not None:
                 torch._foreach_copy_(present, views)
         else:
-            flat = group.bucket.gather(slot_gradients, dtype)
-            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
-            if group.correction is not None:
-                group.bucket.scatter(flat, slot_gradients)
+            flat = bundle.bucket.gather(slot_gradients, dtype)
+            self._correct_flat(bundle, optimizer, flat, slot_gradients, sign)
+            if bundle.correction is not None:
+                bundle.bucket.scatter(flat, slot_gradients)
 
     def _correct_flat(
-        self, group: _Group, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
+        self, bundle: _Bundle, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
     ) -> None:
         """Add a bucket's flat gradient to its sum, and then add the correction to `flat` in place.
         `parts` has each slot's own gradient, or None.
@@ -276,20 +276,20 @@ class GradientCorrection:
         # attributes `grad_scale` (None after `unscale_`) and `found_inf`. The sum needs the
         # unscaled gradient, or zero for a skipped step. The correction must be scaled like `flat`.
         unscaled_flat = flat
-        correction = group.correction
+        correction = bundle.correction
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
             factor = scale.to(flat.device)
             unscaled_flat = flat.float() / factor
             correction = None if correction is None else correction.float() * factor
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
-        self._look_ahead(group, unscaled_flat, parts)
+        self._look_ahead(bundle, unscaled_flat, parts)
         # Work in pieces, so that each piece stays in the CPU's cache for all operations on it.
         gradients = pieces(flat)
         unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
-        for index, total in enumerate(pieces(group.total)):
-            if group.is_stale:
+        for index, total in enumerate(pieces(bundle.total)):
+            if bundle.is_stale:
                 total.zero_()
             total.add_(unscaled[index], alpha=sign)
             if correction_pieces is not None:
@@ -297,30 +297,30 @@ class GradientCorrection:
                 gradients[index].addcmul_(
                     correction_pieces[index], gradients[index].sign().abs_(), value=sign
                 )
-        group.is_stale = False
+        bundle.is_stale = False
 
-    def _look_ahead(self, group: _Group, gradient: Tensor, parts: list[Tensor | None]) -> None:
+    def _look_ahead(self, bundle: _Bundle, gradient: Tensor, parts: list[Tensor | None]) -> None:
         """Add the lookahead to the weights that have their first gradient of the turn."""
         import torch
 
         # For each slot: the slot if it has a gradient and an unused lookahead, and otherwise None.
         due = [
             None if part is None or slot.lookahead is None else slot
-            for slot, part in zip(group.slots, parts, strict=True)
+            for slot, part in zip(bundle.slots, parts, strict=True)
         ]
         if not any(due):
             return
-        flat = group.bucket.gather(
+        flat = bundle.bucket.gather(
             [slot.lookahead if slot else None for slot in due], torch.bfloat16
         )
-        lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
-        shared_weight = group.slots[0].shared_weight
+        lookahead = Lookahead(bundle.bucket, [slot.weight if slot else None for slot in due])
+        shared_weight = bundle.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
             # To undo the shift after the step, `Lookahead` needs the old weight and this gradient.
             # A large weight has a bucket of its own, and copies of it are costly. In place, both
             # exist elsewhere: the shared model has the old weight, and the sum will equal this
             # first gradient. `Lookahead` still copies what differs from the shared model.
-            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
+            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), bundle.total))
         else:
             lookahead.add(flat, gradient)
         self._lookaheads.append(lookahead)
@@ -353,46 +353,46 @@ class GradientCorrection:
             shared_weights = _split_vector(in_place.model, torch.float32, weights)
             for weight, total, shared_weight in zip(weights, totals, shared_weights, strict=True):
                 self._slots[id(weight)] = _Slot(weight, total, shared_weight=shared_weight)
-        self._make_groups()
+        self._make_bundles()
 
-    def _make_groups(self) -> None:
+    def _make_bundles(self) -> None:
         """Put the slots into buckets on their weights' devices, with their sums."""
         import torch
 
         self._zero_stale_sums()
-        self._groups = []
+        self._bundles = []
         # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
-        pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
+        pairs = ((local_shard(slot.weight), slot) for slot in self._slots.values())
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
             bucket = Bucket(parts)
             # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
             total = bucket.gather([slot.total for slot in slots], torch.float32)
             for slot, view in zip(slots, bucket.views(total), strict=True):
                 slot.total = view
-            group = _Group(bucket, slots, total)
+            bundle = _Bundle(bucket, slots, total)
             if total.is_cpu and len(slots) > 1:
                 if bucket.dtype not in workspaces:
                     workspaces[bucket.dtype] = total.new_empty(PIECE_VALUES, dtype=bucket.dtype)
                 flat = workspaces[bucket.dtype][: bucket.size]
-                group.workspace = flat, bucket.views(flat)
-            self._groups.append(group)
+                bundle.workspace = flat, bucket.views(flat)
+            self._bundles.append(bundle)
 
-    def _regroup_if_moved(self) -> None:
+    def _rebundle_if_moved(self) -> None:
         """Make new buckets after a `model.to(…)`."""
         if all(
-            slot.weight.device == group.bucket.device and slot.weight.dtype == group.bucket.dtype
-            for group in self._groups
-            for slot in group.slots
+            slot.weight.device == bundle.bucket.device and slot.weight.dtype == bundle.bucket.dtype
+            for bundle in self._bundles
+            for slot in bundle.slots
         ):
             return
         corrections: dict[_Slot, Tensor] = {}
-        for group in self._groups:
-            if group.correction is not None:
+        for bundle in self._bundles:
+            if bundle.correction is not None:
                 corrections.update(
-                    zip(group.slots, group.bucket.views(group.correction), strict=True)
+                    zip(bundle.slots, bundle.bucket.views(bundle.correction), strict=True)
                 )
-        self._make_groups()
+        self._make_bundles()
         if corrections:
             self._use_corrections(corrections)
 
@@ -405,7 +405,7 @@ class GradientCorrection:
 
         def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
             pairs = zip(weights, parts, strict=True)
-            for weight, shard in own_parts(pairs, self._ranks, torch.bfloat16):
+            for weight, shard in own_shards(pairs, self._ranks, torch.bfloat16):
                 yield shard, self._slots[id(weight)]
 
         self._use_corrections({slot: shard for shard, slot in own(parts[: len(weights)])})
@@ -416,13 +416,13 @@ class GradientCorrection:
         """Store each slot's correction in its bucket's flat tensor. This empties `corrections`."""
         import torch
 
-        for group in self._groups:
-            flat = group.bucket.gather(
-                [corrections.pop(slot) for slot in group.slots], torch.bfloat16
+        for bundle in self._bundles:
+            flat = bundle.bucket.gather(
+                [corrections.pop(slot) for slot in bundle.slots], torch.bfloat16
             )
             # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be an
             # overlap, during which the learner writes the next correction there.
-            group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
+            bundle.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
     def _divide_into(self, out: memoryview | None) -> None:
         """Divide each sum of gradients by its number of steps, and write the means to `out`."""
@@ -442,8 +442,8 @@ class GradientCorrection:
 
     def _own_sums(self) -> Iterator[tuple[_Slot, Tensor, int]]:
         """Yield each slot with its sum on the CPU, and its number of steps."""
-        for group in self._groups:
-            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
+        for bundle in self._bundles:
+            for slot, total in zip(bundle.slots, bundle.bucket.to_host(bundle.total), strict=True):
                 yield slot, total, slot.steps
 
     def _sums_of_processes(self) -> Iterator[tuple[_Slot, Tensor, int]]:
@@ -455,7 +455,7 @@ class GradientCorrection:
             assert slot.total is not None
             if hasattr(slot.weight, "to_local"):  # FSDP2 has averaged the gradients already
                 sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
-                local_part(sharded).copy_(slot.total)
+                local_shard(sharded).copy_(slot.total)
                 yield slot, self._ranks.whole(sharded).cpu(), slot.steps
             else:
                 replicated.append((slot.total, slot))
@@ -471,16 +471,16 @@ class GradientCorrection:
     def _clear_sums(self) -> None:
         """Begin new sums. The tensors are only marked here, and zeroed at their next use."""
         self._skipped.clear()
-        for group in self._groups:
-            group.is_stale = True
+        for bundle in self._bundles:
+            bundle.is_stale = True
         for slot in self._slots.values():
             slot.steps = 0
 
     def _zero_stale_sums(self) -> None:
-        for group in self._groups:
-            if group.is_stale:
-                group.total.zero_()
-                group.is_stale = False
+        for bundle in self._bundles:
+            if bundle.is_stale:
+                bundle.total.zero_()
+                bundle.is_stale = False
 
     def _drop_lookaheads(self) -> None:
         for slot in self._slots.values():

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from gossipd.script.model.buckets import Bucket, pieces
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 
 if TYPE_CHECKING:
     from torch import Tensor
@@ -104,7 +104,7 @@ class Lookahead:
         self._bucket.scatter(flat, parts)
 
     def _parts(self) -> list[Tensor | None]:
-        return [None if weight is None else local_part(weight) for weight in self._weights]
+        return [None if weight is None else local_shard(weight) for weight in self._weights]
 
 
 def _are_equal(values: Tensor, others: Tensor) -> bool:

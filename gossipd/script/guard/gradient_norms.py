@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from gossipd.script.hooks.gradient_hooks import GradientHooks
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.step_hooks import runs_hooks
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import plain
 
 if TYPE_CHECKING:
@@ -90,7 +90,7 @@ def _gradients(optimizer: Any) -> dict[tuple[Any, Any], list[Tensor]]:
         if (gradient := weight.grad) is None:
             continue
         if type(gradient) is not torch.Tensor or gradient.requires_grad:
-            gradient = plain(local_part(gradient))
+            gradient = plain(local_shard(gradient))
         if gradient.is_sparse:  # `values` needs `coalesce`, which waits for the device
             gradient = gradient._values()  # noqa: SLF001
         elif gradient.layout != torch.strided:

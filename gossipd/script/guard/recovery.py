@@ -30,7 +30,7 @@ from gossipd.script.guard.running_statistics import running_statistics
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.buckets import norms
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.optimization.optimizer_state import (
     ExactCopy,
@@ -362,7 +362,7 @@ class Recovery:
     def _statistics_norm(self) -> float:
         """Return the Euclidean norm of all running statistics, such as BatchNorm's."""
         tensors = running_statistics(self._trained.modules)
-        return math.hypot(*norms([local_part(tensor) for tensor in tensors], 2))
+        return math.hypot(*norms([local_shard(tensor) for tensor in tensors], 2))
 
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.guard.evidence import JUMP
 from gossipd.script.model.buckets import clones, norms
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.processes.ranks import Ranks
 
 if TYPE_CHECKING:
@@ -59,7 +59,7 @@ class RunningStatistics:
             self._keep(variances)
             return False
         for tensor, copy in zip(running_statistics(self._layers), self._copies, strict=True):
-            local_part(tensor).copy_(copy)
+            local_shard(tensor).copy_(copy)
         return True
 
     def drop_suspicion(self) -> None:
@@ -69,11 +69,11 @@ class RunningStatistics:
     def _keep(self, variances: list[float]) -> None:
         """Take the current statistics as the good ones, and copy them."""
         self._good = variances
-        self._copies = clones([local_part(tensor) for tensor in running_statistics(self._layers)])
+        self._copies = clones([local_shard(tensor) for tensor in running_statistics(self._layers)])
 
     def _variances(self) -> list[float]:
         """Return each layer's variance; with torch.distributed, the largest of all processes."""
-        sums = norms([local_part(layer.running_var) for layer in self._layers], 1)
+        sums = norms([local_shard(layer.running_var) for layer in self._layers], 1)
         return self._ranks.largest(sums) if sums else []
 
 

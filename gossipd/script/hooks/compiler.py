@@ -56,11 +56,11 @@ def passed_over(function: F) -> F:
     return function
 
 
-def hide_methods(owner: type, *names: str) -> None:
+def hide_methods(cls: type, *names: str) -> None:
     """Make methods `uncompiled`. A decorator cannot: scripts may import gossipd before torch."""
     for name in names:
-        if not hasattr(method := getattr(owner, name), "__wrapped__"):
-            setattr(owner, name, uncompiled(method))
+        if not hasattr(method := getattr(cls, name), "__wrapped__"):
+            setattr(cls, name, uncompiled(method))
 
 
 def is_capturing() -> bool:

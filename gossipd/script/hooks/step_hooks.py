@@ -117,8 +117,8 @@ def weak_method(method: Any) -> Callable[[], Method | None]:
     function = method.__func__
 
     def bind() -> Method | None:
-        owner = reference()
-        return None if owner is None else types.MethodType(function, owner)
+        instance = reference()
+        return None if instance is None else types.MethodType(function, instance)
 
     return bind
 

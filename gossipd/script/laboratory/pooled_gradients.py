@@ -105,8 +105,8 @@ class PooledGradients:
     def _read(self) -> None:
         rows = zip(self._parameters, self._shared, self._has_gradient.tolist(), strict=True)
         # The flags were averaged too, so a flag is 0 only if no owner has a gradient.
-        for weight, mean, share_with_gradient in rows:
-            if not share_with_gradient:
+        for weight, mean, fraction_with_gradient in rows:
+            if not fraction_with_gradient:
                 continue
             if weight.grad is None:
                 weight.grad = mean.to(weight, copy=True)

@@ -19,7 +19,7 @@ from typing import Any
 from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.buckets import norms
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.terminal import say
 
@@ -91,6 +91,6 @@ class LateEdits:
         optimized_ids = weights_in(self._optimizers.all)
         pairs = zip(self._trained.weights.parameters, self._trained.exchanged(), strict=False)
         parts = {
-            name: local_part(weight) for (name, _), weight in pairs if id(weight) in optimized_ids
+            name: local_shard(weight) for (name, _), weight in pairs if id(weight) in optimized_ids
         }
         return dict(zip(parts, norms(list(parts.values()), 1), strict=True))

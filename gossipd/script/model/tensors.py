@@ -92,7 +92,7 @@ class Weights(Protocol):
 class Tensors:
     """Implements `Weights` for the trainable tensors of a torch module, or of a dictionary.
 
-    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_parts`
+    With several processes, `ranks.whole` gathers a tensor from its shards, and `own_shards`
     broadcasts a part of the vector. Both are collective operations. So a process without the
     vector goes through the same tensors in the same order, with None for each part.
     """
@@ -211,7 +211,7 @@ class Tensors:
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
-        parts = [local_part(tensor) for tensor in tensors]
+        parts = [local_shard(tensor) for tensor in tensors]
         # The norm needs no memory, but it can overflow without an infinite value.
         return all(
             math.isfinite(norm) or _is_finite(part)
@@ -226,7 +226,7 @@ class Tensors:
 
     def sample(self) -> list[float]:
         """Return the first 64 values of this process's shard of the largest parameter."""
-        local = local_part(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
+        local = local_shard(max(self._current_parameters(), key=lambda tensor: tensor.numel()))
         values: list[float] = plain(local).flatten()[:64].float().tolist()
         return values
 
@@ -256,8 +256,8 @@ class Tensors:
         """
         import torch
 
-        own = own_parts(pairs, self._ranks, torch.float32, self._bucket_values)
-        return batches(((local_part(tensor), part) for tensor, part in own), self._bucket_values)
+        own = own_shards(pairs, self._ranks, torch.float32, self._bucket_values)
+        return batches(((local_shard(tensor), part) for tensor, part in own), self._bucket_values)
 
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
@@ -396,7 +396,7 @@ def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
     return ranks.count > 1 or hasattr(tensor, "to_local")
 
 
-def own_parts(
+def own_shards(
     pairs: Iterable[Part], ranks: Ranks, dtype: Any, max_values: float = MAX_VALUES
 ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
     """Broadcast the first process's values of each tensor, in buckets unless it is sharded. Yield
@@ -410,10 +410,10 @@ def own_parts(
         flat = bucket.gather(parts, dtype)
         ranks.broadcast(flat)
         for tensor, whole in zip(tensors, bucket.views(flat), strict=True):
-            yield tensor, local_part(sharded_like(tensor, whole))
+            yield tensor, local_shard(sharded_like(tensor, whole))
 
 
-def local_part(tensor: torch.Tensor) -> torch.Tensor:
+def local_shard(tensor: torch.Tensor) -> torch.Tensor:
     """The values that this process has of a tensor, without a copy."""
     detached = tensor.detach()
     return detached.to_local() if hasattr(detached, "to_local") else detached

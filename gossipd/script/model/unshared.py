@@ -24,7 +24,7 @@ from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.declarations import named_tensors
 from gossipd.script.model.frozen import CHUNK, TensorHash, hash_tensor
-from gossipd.script.model.tensors import is_ordinary, local_part
+from gossipd.script.model.tensors import is_ordinary, local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.terminal import say
 
@@ -157,7 +157,7 @@ class UnsharedWatcher:
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
             # Of a sharded tensor, only this process's shard is hashed.
-            exact_hash = TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
+            exact_hash = TensorHash.parse(hash_tensor(name, local_shard(tensor))).exact
             current = dtype_and_shape, exact_hash
             self._hashes[name, number] = current
             if is_known and current != before:

@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.step_hooks import hook_steps
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import add_to, plain
 from gossipd.script.terminal import say
 
@@ -97,7 +97,7 @@ class QuasiGlobalMomentum:
                 for weight in group["params"]:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
-                        add_to(local_part(weight), momentum, alpha=-carry * float(rate_sum))
+                        add_to(local_shard(weight), momentum, alpha=-carry * float(rate_sum))
             # The learner scales the change by `counts`, so Ση is scaled too.
             sums[:] = [rate_sum * counts for rate_sum in sums]
 
@@ -116,7 +116,7 @@ class QuasiGlobalMomentum:
         # In the formula, `before` is x and `current` is x⁺.
         momentum = self._momentum.get(weight)
         before = self._round_start.get(weight)
-        current = plain(local_part(weight)).to("cpu", copy=True)
+        current = plain(local_shard(weight)).to("cpu", copy=True)
         # The first round starts with m = 0. After a round without steps (Ση = 0), m and x stay.
         if momentum is None or before is None:
             momentum = current * 0
@@ -128,7 +128,7 @@ class QuasiGlobalMomentum:
         self._round_start[weight] = before
         if state.get("momentum_buffer") is None:
             state["momentum_buffer"] = torch.zeros_like(weight)
-        local_part(state["momentum_buffer"]).copy_(momentum)
+        local_shard(state["momentum_buffer"]).copy_(momentum)
 
     def _add_rates(self, optimizer: torch.optim.Optimizer, *_: Any) -> None:
         """The hook before each step: add each parameter group's learning rate to its sum Ση."""

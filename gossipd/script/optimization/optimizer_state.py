@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import MOMENTUM_KEYS
 from gossipd.script.model.buckets import MAX_VALUES, on_host
-from gossipd.script.model.tensors import is_ordinary, local_part
+from gossipd.script.model.tensors import is_ordinary, local_shard
 from gossipd.script.subclasses import is_wrapper, plain
 
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def dense_tensors(entries: dict[str, Any]) -> dict[str, Tensor]:
     import torch
 
     parts = {
-        key: local_part(value)
+        key: local_shard(value)
         for key, value in entries.items()
         if isinstance(value, torch.Tensor) and is_ordinary(value)
     }
@@ -131,7 +131,7 @@ class ExactCopy:
 
 def _stored_parts(tensor: Tensor) -> list[Tensor]:
     """List the plain tensors in which a tensor has its values."""
-    local = local_part(tensor)
+    local = local_shard(tensor)
     if not hasattr(local, "__tensor_flatten__"):
         return [local]
     # A subclass names its inner tensors, such as codes and scales. They may be subclasses too.

@@ -12,7 +12,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.script.subclasses import add_to, assign, plain
 
 if TYPE_CHECKING:
@@ -68,5 +68,5 @@ def _copies(optimizers: Optimizers | None) -> list[tuple[Tensor, Tensor]]:
             for key in keys & state.keys():
                 copy = state[key]
                 if getattr(copy, "shape", None) == weight.shape and copy is not weight:
-                    pairs[id(copy)] = local_part(weight), local_part(copy)
+                    pairs[id(copy)] = local_shard(weight), local_shard(copy)
     return list(pairs.values())

@@ -74,8 +74,8 @@ def check_first_model(
     elif not is_preempted():  # no warning if a scheduler is ending the script anyway
         if is_second_model:
             raise Refused(f"{SECOND_MODEL.format(run=request)}. {RUN_FOR_EACH}")
-        template = MISSED if request.welcome.is_from_neighbour else NO_STEP
-        say(template.format(run=request, differences=differences))
+        warning = MISSED if request.welcome.is_from_neighbour else NO_STEP
+        say(warning.format(run=request, differences=differences))
 
 
 def _recognizer_of(model: object) -> Callable[[object], bool]:

@@ -51,7 +51,7 @@ class _ScriptJob:
 
     - `settings`: the job's tables; empty unless it is a job for scripts;
     - `run`: the id of the current run;
-    - `author_name`: the leader's name;
+    - `leader_name`: the leader's name;
     - `chosen_keys`: the settings that gossipd has chosen because the job left them open;
     - `fallback`: why the job does not have the default algorithm, or '';
     - `written_length`: the value that the owner wrote for each key of the length, or None for a key
@@ -64,7 +64,7 @@ class _ScriptJob:
     # job.
     has_rounds: bool = False
     run: str = ""
-    author_name: str = ""
+    leader_name: str = ""
     chosen_keys: tuple[str, ...] = ()
     fallback: str = ""
     written_length: Mapping[str, Any] | None = None
@@ -245,7 +245,7 @@ class JobFitter:
         elif job.is_own:
             text += ", with which it has begun. To begin anew: gossipd run --fresh"
         else:
-            text += f", which {printable(job.author_name) or 'the leader'} decides"
+            text += f", which {printable(job.leader_name) or 'the leader'} decides"
         say(text)
 
     def explain(self) -> None:
@@ -398,7 +398,7 @@ def _script_job(target: Target) -> _ScriptJob:
         is_own=job_reply["author"] in (None, own_id),
         has_rounds=any((status["round"], *rounds)),
         run=run,
-        author_name=job_reply.get("author_name") or "",
+        leader_name=job_reply.get("author_name") or "",
         chosen_keys=tuple(job_reply.get("chosen_keys", ())),
         fallback=job_reply.get("fallback", ""),
         written_length=job_reply.get("written_length"),

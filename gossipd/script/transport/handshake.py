@@ -203,11 +203,11 @@ _WELCOME_KEYS: _Keys = {
 }
 
 
-def _read(record_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
+def _read(message_type: type[Hello | Welcome], keys: _Keys, message: Message) -> dict[str, Any]:
     """Return the constructor's arguments for a `Hello` or a `Welcome`, by field name."""
     required = {
         definition.name
-        for definition in fields(record_type)
+        for definition in fields(message_type)
         if definition.default is MISSING and definition.default_factory is MISSING
     }
     arguments = {}
@@ -222,6 +222,6 @@ def _read(record_type: type[Hello | Welcome], keys: _Keys, message: Message) -> 
     return arguments
 
 
-def _write(record: Hello | Welcome, keys: _Keys) -> Message:
-    values = {key: getattr(record, name) for key, (name, _) in keys.items()}
+def _write(greeting: Hello | Welcome, keys: _Keys) -> Message:
+    values = {key: getattr(greeting, name) for key, (name, _) in keys.items()}
     return {key: value for key, value in values.items() if value is not None}

@@ -40,7 +40,7 @@ IDLE_CALLS = 20
 # `has_undone_mixing` ignores a mixing that has moved the weights by less than this fraction of the
 # largest weight, about a thousand roundings of float32. In a model that has converged, an ordinary
 # step can undo such a small mixing by chance.
-MIN_MIXED_SHARE = 1e-4
+MIN_MIXED_FRACTION = 1e-4
 
 
 class Handover:
@@ -342,7 +342,7 @@ class Handover:
 
 def has_undone_mixing(before: list[float], mixed: list[float], now: list[float]) -> bool:
     """Check whether a step has taken the weights back to where they were before the mixing."""
-    if _distance(before, mixed) <= MIN_MIXED_SHARE * max(map(abs, mixed), default=0.0):
+    if _distance(before, mixed) <= MIN_MIXED_FRACTION * max(map(abs, mixed), default=0.0):
         return False
     # The weights are more than ten times closer to their old values than to the mixed values.
     return 10 * _distance(now, before) < _distance(now, mixed)
