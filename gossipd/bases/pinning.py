@@ -83,7 +83,7 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     prefix = _prefix(folder, name, card_text) if contents.kind == TEXTS else ""
     licence = licence or _licence(card_text)
     # Without the hub, the only sign of a gated model is the keys `extra_gated_…` in its model card.
-    gated = bool(re.search("^extra_gated_", _head(card_text), re.MULTILINE))
+    gated = bool(re.search("^extra_gated_", _front_matter(card_text), re.MULTILINE))
     # If the folder is a copy of a stored base, keep what its pin says.
     if (earlier := pin_in(folder)) and not wrong_files(folder, earlier):
         licence = earlier.licence
@@ -153,16 +153,16 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
     return folder, listed
 
 
-def _head(card: str) -> str:
+def _front_matter(card: str) -> str:
     """Return the YAML front matter of a model card, or ''."""
     return card.split("\n---", 1)[0] if card.startswith("---") else ""
 
 
 def _licence(card: str) -> str:
     """Return the licence that a model card's front matter names, or ''."""
-    head = _head(card)
+    front_matter = _front_matter(card)
     for key in ("license_name", "license"):
-        if match := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", head, re.MULTILINE):
+        if match := re.search(rf"^{key}:\s*(?:- )?['\"]?([\w .+-]+)", front_matter, re.MULTILINE):
             return match[1].strip()
     return ""
 

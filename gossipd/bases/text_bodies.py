@@ -194,35 +194,35 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
         prefix=prefix,
         lowers=bool(sentence_config.get("do_lower_case")),
     )
-    return TextBody(network, *_steps(folder)), tokenizer
+    return TextBody(network, *_stages(folder)), tokenizer
 
 
-def _steps(folder: Path) -> tuple[list[str], nn.Sequential]:
+def _stages(folder: Path) -> tuple[list[str], nn.Sequential]:
     """Read modules.json, and return the pooling modes and the layers after the pooling."""
     poolings = ["mean"]
     after = nn.Sequential()
-    steps = settings(folder, "modules.json", list)
-    for step in steps:
+    stages = settings(folder, "modules.json", list)
+    for stage in stages:
         # An entry looks like {"type": "sentence_transformers.models.Pooling", "path": "1_Pooling"}.
         # The path is the sub-folder with the stage's files.
-        kind = str(step["type"]).rpartition(".")[2]
-        path = step.get("path", "")
-        is_known = str(step["type"]).startswith("sentence_transformers.")
+        kind = str(stage["type"]).rpartition(".")[2]
+        path = stage.get("path", "")
+        is_known = str(stage["type"]).startswith("sentence_transformers.")
         if is_known and (kind, path) == ("Transformer", ""):
             continue  # this stage is the network itself, which the caller has loaded
-        if is_known and kind == "Normalize" and step is steps[-1]:
+        if is_known and kind == "Normalize" and stage is stages[-1]:
             continue  # `Body.forward` normalizes the features anyway
         # Any other stage must be a pooling or a dense layer, in a sub-folder with the usual name.
         if not (is_known and re.fullmatch(r"\d_(Pooling|Dense)", path) and path.endswith(kind)):
             raise BaseError(
-                f"gossipd does not have its step {step['type']!r:.80}; take a model {EXAMPLES}"
+                f"gossipd does not have its step {stage['type']!r:.80}; take a model {EXAMPLES}"
             )
-        if not (step_config := settings(folder, f"{path}/config.json")):
+        if not (stage_config := settings(folder, f"{path}/config.json")):
             raise BaseError(f"it lacks {path}/config.json; copy the base with its sub-folders")
         if kind == "Pooling":
-            poolings = _poolings(step_config)
+            poolings = _poolings(stage_config)
         else:
-            after.extend(_dense(folder / path, step_config))
+            after.extend(_dense(folder / path, stage_config))
     return poolings, after
 
 

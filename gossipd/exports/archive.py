@@ -94,10 +94,10 @@ def write(out: IO[bytes], saved: Saved) -> None:
         # is copied to the CPU in chunks, so that a large one needs little memory.
         sources = dict(saved.tensors.values())
         for source in sorted(saved.own):
-            with archive.open(TENSORS + source, "w", force_zip64=True) as member:
+            with archive.open(TENSORS + source, "w", force_zip64=True) as entry:
                 for part in torch.split(sources[source].detach().flatten(), CHUNK):
                     chunk = torch.empty(len(part), dtype=part.dtype, device="cpu").copy_(part)
-                    member.write(memory_of(chunk))
+                    entry.write(memory_of(chunk))
 
 
 def write_refusal(out: IO[bytes], reason: str) -> None:

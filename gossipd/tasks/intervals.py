@@ -272,7 +272,7 @@ def interval(
     """
     lowest, highest = bounds
     if bounds == SHARE:
-        low, high = _share_interval(value, moments, groups, records)
+        low, high = _proportion_interval(value, moments, groups, records)
     else:
         below, above = _margins(moments)
         # Near a bound, the error of a figure grows with its distance from the bound (`room`). So
@@ -302,7 +302,7 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
     if bounds == SHARE:
         # Student's margins vanish if the shifts do, as for proportions near 0 or 1. So they are
         # raised to at least the margins that follow from the two proportions' own intervals.
-        least_below, least_above = _margins_of_shares(spread, other)
+        least_below, least_above = _margins_of_proportions(spread, other)
         below = max(below, least_below)
         above = max(above, least_above)
         # The models score alike in every block, so the variance says nothing. Use the rule of
@@ -322,7 +322,7 @@ def _holds(spread: Spread, bounds: Bounds) -> bool:
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 
-def _share_interval(share: float, moments: Moments, groups: int, records: int) -> Bounds:
+def _proportion_interval(proportion: float, moments: Moments, groups: int, records: int) -> Bounds:
     """Compute the Agresti-Coull interval of a proportion, with an effective number of records that
     matches its variance.
     """
@@ -331,17 +331,17 @@ def _share_interval(share: float, moments: Moments, groups: int, records: int) -
     # & Graubard). Without any variance, use the number of groups.
     variance = moments.error**2
     effective_records = float(groups)
-    if variance > 1e-18 and 0 < share < 1:
+    if variance > 1e-18 and 0 < proportion < 1:
         freedom = min(groups, moments.count) - 1
-        effective_records = min(share * (1 - share) / variance, MAX_EFFECTIVE * records)
+        effective_records = min(proportion * (1 - proportion) / variance, MAX_EFFECTIVE * records)
         effective_records *= (Z / student(freedom)) ** 2
     # Agresti & Coull: add Z² / 2, about two, successes and as many failures.
-    middle = (share * effective_records + Z**2 / 2) / (effective_records + Z**2)
+    middle = (proportion * effective_records + Z**2 / 2) / (effective_records + Z**2)
     half = Z * math.sqrt(middle * (1 - middle) / (effective_records + Z**2))
     return middle - half, middle + half
 
 
-def _margins_of_shares(spread: Spread, other: Spread) -> Bounds:
+def _margins_of_proportions(spread: Spread, other: Spread) -> Bounds:
     """Return the margins below and above a difference of two proportions, computed from their own
     intervals (Newcombe, Statistics in Medicine 17, 1998, method 10).
     """
