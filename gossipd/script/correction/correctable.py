@@ -1,9 +1,7 @@
-"""Decide whether `scaffold` can correct a script's gradients
-(`gossipd.script.correction.gradients`).
+"""Decides whether `scaffold` can correct a script's gradients.
 
-SCAFFOLD is an algorithm for non-IID data that adds a correction to each gradient. It needs an
-optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). A script reports the
-result of this check when it attaches to its daemon.
+That needs an optimizer that runs hooks, and more memory than plain averaging (`dpsgd`). The script
+reports the result when it attaches.
 """
 
 from __future__ import annotations
@@ -13,26 +11,25 @@ from typing import TYPE_CHECKING, Any
 
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.hooks.step_hooks import runs_hooks
-from gossipd.script.model.tensors import local_part
+from gossipd.script.model.tensors import local_shard
 from gossipd.system.machine import free_memory_bytes, usable_memory_bytes
 
 if TYPE_CHECKING:
     from torch import Tensor
 
 # The bytes that SCAFFOLD needs for each trained value beyond what dpsgd needs
-# (docs/measurements/speed.md): in the daemon's learner process, and in the memory that the learner
-# shares with the script.
+# (docs/measurements/speed.md): in the learner, and in the segments.
 LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and during one
-# step for a shift of the weights (`gossipd.script.correction.lookahead`) and a copy of the weights.
+# step for the lookahead and a copy of the weights.
 # A single process on the CPU needs these bytes only if the job overlaps the exchange with training.
 # That is not known yet, and the limits below leave room for it.
 SCRIPT_BYTES = 12
 # SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
 # memory that is free before the first step. Both are guesses: training needs the rest.
-MAX_MEMORY_SHARE = 0.25
-MAX_FREE_SHARE = 0.5
+MAX_MEMORY_FRACTION = 0.25
+MAX_FREE_FRACTION = 0.5
 
 # By device: the bytes that an earlier check has accepted. When the script attaches again, these
 # bytes may be in use already, so they are not checked again.
@@ -65,18 +62,16 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
     """
     import torch
 
-    # Add up the extra bytes by device. The daemon's learner (the process that averages) and the
-    # shared memory are always on the CPU.
+    # Add up the extra bytes by device. The learner's and the segments' are always on the CPU.
     values = sum(weight.numel() for weight in parameters)
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
-    # The script's own bytes are on each weight's device. `local_part` is this process's shard of a
-    # weight. A single process on the CPU is not counted; see SCRIPT_BYTES.
-    for weight in map(local_part, parameters):
+    # The script's own bytes are on each weight's device. A single process on the CPU is not
+    # counted; see SCRIPT_BYTES.
+    for weight in map(local_shard, parameters):
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")
         needed[device] = needed.get(device, 0) + SCRIPT_BYTES * weight.numel()
-    # Compare each device's need with its total and its free memory.
     for device, size in needed.items():
         if size <= _granted_bytes.get(device, 0):
             continue
@@ -89,7 +84,7 @@ def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
             place = "machine"
             free = free_memory_bytes()
             total = usable_memory_bytes()
-        if size > min(MAX_MEMORY_SHARE * total, MAX_FREE_SHARE * free):
+        if size > min(MAX_MEMORY_FRACTION * total, MAX_FREE_FRACTION * free):
             return (
                 f"there is too little memory: it would take {size / 1e9:.1f} of this {place}'s"
                 f" {total / 1e9:.0f} GB, of which {free / 1e9:.1f} are free"

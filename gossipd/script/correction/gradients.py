@@ -1,29 +1,14 @@
-"""Does a script's part of the algorithm SCAFFOLD: adds up its gradients, and adds a correction to
-them that counters the drift between peers with non-IID data.
+"""Adds up a script's gradients, and adds the correction of `scaffold` to them.
 
-Terms:
-- a *turn* is the script's local training in one round. At its end, a *snapshot* copies the weights
-  to memory that is shared with the *learner*, the daemon's process that mixes them;
-- with a *delay*, the script trains on while its weights are mixed. These steps are the *lag*;
-- a *bucket* holds several tensors in one flat tensor (`gossipd.script.model.buckets`);
-- `ranks` are the script's processes under torch.distributed. A process may have only a *shard* of a
-  tensor: `local_part` returns that shard, and `own_parts` cuts it out of the whole tensor.
-
-With non-IID data, each peer's gradients pull towards that peer's own optimum. SCAFFOLD (Karimireddy
-et al., ICML 2020) adds a *correction* to each gradient: an estimate of the mean gradient of all
-peers, minus this peer's own mean gradient. To measure this peer's own mean gradient, this module
-keeps the *sum* of the script's gradients, and hands their mean to the learner after each turn.
-
-The learner computes the correction (`learner.algorithms.scaffold`). Here it is added to the
-gradients in the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
-
-gossipd's SCAFFOLD also has a momentum over rounds: a running average of the mixed model's changes.
-Like Nesterov's method, each turn first shifts the weights along it. The learner sends this shift,
-the *lookahead*, together with the correction, and `gossipd.script.correction.lookahead` applies it.
+SCAFFOLD (Karimireddy et al., ICML 2020) corrects each gradient by an estimate of the mean gradient
+of all peers, minus this peer's own mean gradient. To measure the latter, this module keeps the sum
+of the script's gradients, and hands their mean to the learner after each turn. The learner answers
+with the next correction and lookahead (`learner.algorithms.scaffold`). The correction is added in
+the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
 The sums are stored in one of two ways:
 - *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
-  possible for a single process on the CPU without a delay. Between `write_mean` and the next
+  possible for a single process on the CPU without overlap. Between `write_mean` and the next
   `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
 - otherwise each process has its own shard of the sum in float32, and of the correction in bfloat16.
 
@@ -32,12 +17,12 @@ Rules kept here:
   counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
   device;
 - a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
-  nothing added (see also `gossipd.script.correction.lookahead`);
+  nothing added;
 - the lookahead is added to the weights within a turn's first step. So code that runs after each
   step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
-- a sum runs from one snapshot to the next. So steps during a lag count towards the next turn. They
-  keep the old correction, and get no lookahead.
+- a sum runs from one snapshot to the next. So the steps of an overlap count towards the next turn.
+  They keep the old correction, and get no lookahead.
 """
 
 from __future__ import annotations
@@ -52,7 +37,7 @@ from gossipd.script.correction.step_scale import ScaledRates, kind_of
 from gossipd.script.hooks.gradient_hooks import GradientHooks
 from gossipd.script.hooks.optimizers import Optimizers
 from gossipd.script.model.buckets import MAX_VALUES, PIECE_VALUES, Bucket, batches, on_host, pieces
-from gossipd.script.model.tensors import is_distributed, local_part, own_parts
+from gossipd.script.model.tensors import is_distributed, local_shard, own_shards
 from gossipd.script.processes.ranks import Ranks
 from gossipd.script.transport.segments import Segments
 
@@ -74,7 +59,7 @@ class _Slot:
 
 
 @dataclass(slots=True, eq=False)
-class _Group:
+class _Bundle:
     """Slots that share a bucket, and their flat tensors. The slots' sums are views of `total`."""
 
     bucket: Bucket
@@ -124,7 +109,7 @@ class GradientCorrection:
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
-        self._groups: list[_Group] = []
+        self._bundles: list[_Bundle] = []
         self._is_in_place = False  # whether the sums are stored directly in the shared memory
         self._is_mean_written = False  # true from `write_mean` until the next `begin_turn`
         # By fused optimizer: how many steps of the current sum GradScaler has skipped.
@@ -149,14 +134,14 @@ class GradientCorrection:
         if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
-        # Own sums were cleared by `write_mean`, and have since added up the steps of the lag.
+        # Own sums were cleared by `write_mean`, and have since added up the steps of the overlap.
         has_sums_of_overlap = self._is_mean_written and not self._is_in_place
         if not has_sums_of_overlap:
             self._clear_sums()
         self._is_mean_written = False
         self._drop_lookaheads()
-        for group in self._groups:
-            group.correction = None
+        for bundle in self._bundles:
+            bundle.correction = None
         # Only the first process knows whether there is a correction, so it tells the others.
         if self._ranks.share(shared is not None):
             self._load(shared, weights)
@@ -185,7 +170,7 @@ class GradientCorrection:
         """Leave the gradients as they are until the next turn, and free the memory."""
         self._rates.restore()
         self._slots = {}
-        self._groups = []
+        self._bundles = []
         self._skipped.clear()
 
     def join_step(self, optimizer: Any) -> None:
@@ -223,7 +208,6 @@ class GradientCorrection:
             return
         if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
             return
-        # `sign` is −1 for a parameter that the optimizer maximizes, and otherwise 1.
         trained = [(slot, sign, slot.weight.grad) for slot, sign in self._slots_of(optimizer)]
         if all(gradient is None for _, _, gradient in trained):
             return
@@ -232,7 +216,7 @@ class GradientCorrection:
         # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
-        # Group the dense gradients by sign and dtype, so that each group can be one flat tensor.
+        # Dense gradients of the same sign and dtype can be one flat tensor.
         by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
@@ -240,16 +224,16 @@ class GradientCorrection:
             if gradient is None or gradient.layout != torch.strided:
                 continue
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
-            local = gradient if is_plain else local_part(gradient)
+            local = gradient if is_plain else local_shard(gradient)
             by_kind.setdefault((sign, local.dtype), {})[slot] = local
-        self._regroup_if_moved()
+        self._rebundle_if_moved()
         for (sign, dtype), gradients in by_kind.items():
-            for group in self._groups:
-                self._correct_group(group, optimizer, gradients, sign=sign, dtype=dtype)
+            for bundle in self._bundles:
+                self._correct_bundle(bundle, optimizer, gradients, sign=sign, dtype=dtype)
 
-    def _correct_group(
+    def _correct_bundle(
         self,
-        group: _Group,
+        bundle: _Bundle,
         optimizer: Any,
         gradients: dict[_Slot, Tensor],
         *,
@@ -260,28 +244,28 @@ class GradientCorrection:
         which changes nothing."""
         import torch
 
-        slot_gradients = [gradients.get(slot) for slot in group.slots]
+        slot_gradients = [gradients.get(slot) for slot in bundle.slots]
         if not (present := [part for part in slot_gradients if part is not None]):
             return
         # Copy the gradients into one flat tensor, correct that, and copy it back. The prepared
         # workspace can be used if every slot has a plain gradient of the bucket's dtype.
-        fits_workspace = dtype == group.bucket.dtype and all(
+        fits_workspace = dtype == bundle.bucket.dtype and all(
             type(part) is torch.Tensor for part in slot_gradients
         )
-        if group.workspace is not None and fits_workspace:
-            flat, views = group.workspace
+        if bundle.workspace is not None and fits_workspace:
+            flat, views = bundle.workspace
             torch._foreach_copy_(views, present)
-            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
-            if group.correction is not None:
+            self._correct_flat(bundle, optimizer, flat, slot_gradients, sign)
+            if bundle.correction is not None:
                 torch._foreach_copy_(present, views)
         else:
-            flat = group.bucket.gather(slot_gradients, dtype)
-            self._correct_flat(group, optimizer, flat, slot_gradients, sign)
-            if group.correction is not None:
-                group.bucket.scatter(flat, slot_gradients)
+            flat = bundle.bucket.gather(slot_gradients, dtype)
+            self._correct_flat(bundle, optimizer, flat, slot_gradients, sign)
+            if bundle.correction is not None:
+                bundle.bucket.scatter(flat, slot_gradients)
 
     def _correct_flat(
-        self, group: _Group, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
+        self, bundle: _Bundle, optimizer: Any, flat: Tensor, parts: list[Tensor | None], sign: int
     ) -> None:
         """Add a bucket's flat gradient to its sum, and then add the correction to `flat` in place.
         `parts` has each slot's own gradient, or None.
@@ -292,20 +276,20 @@ class GradientCorrection:
         # attributes `grad_scale` (None after `unscale_`) and `found_inf`. The sum needs the
         # unscaled gradient, or zero for a skipped step. The correction must be scaled like `flat`.
         unscaled_flat = flat
-        correction = group.correction
+        correction = bundle.correction
         if (scale := getattr(optimizer, "grad_scale", None)) is not None:
             factor = scale.to(flat.device)
             unscaled_flat = flat.float() / factor
             correction = None if correction is None else correction.float() * factor
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
-        self._look_ahead(group, unscaled_flat, parts)
+        self._look_ahead(bundle, unscaled_flat, parts)
         # Work in pieces, so that each piece stays in the CPU's cache for all operations on it.
         gradients = pieces(flat)
         unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
-        for index, total in enumerate(pieces(group.total)):
-            if group.is_stale:
+        for index, total in enumerate(pieces(bundle.total)):
+            if bundle.is_stale:
                 total.zero_()
             total.add_(unscaled[index], alpha=sign)
             if correction_pieces is not None:
@@ -313,30 +297,30 @@ class GradientCorrection:
                 gradients[index].addcmul_(
                     correction_pieces[index], gradients[index].sign().abs_(), value=sign
                 )
-        group.is_stale = False
+        bundle.is_stale = False
 
-    def _look_ahead(self, group: _Group, gradient: Tensor, parts: list[Tensor | None]) -> None:
+    def _look_ahead(self, bundle: _Bundle, gradient: Tensor, parts: list[Tensor | None]) -> None:
         """Add the lookahead to the weights that have their first gradient of the turn."""
         import torch
 
         # For each slot: the slot if it has a gradient and an unused lookahead, and otherwise None.
         due = [
             None if part is None or slot.lookahead is None else slot
-            for slot, part in zip(group.slots, parts, strict=True)
+            for slot, part in zip(bundle.slots, parts, strict=True)
         ]
         if not any(due):
             return
-        flat = group.bucket.gather(
+        flat = bundle.bucket.gather(
             [slot.lookahead if slot else None for slot in due], torch.bfloat16
         )
-        lookahead = Lookahead(group.bucket, [slot.weight if slot else None for slot in due])
-        shared_weight = group.slots[0].shared_weight
+        lookahead = Lookahead(bundle.bucket, [slot.weight if slot else None for slot in due])
+        shared_weight = bundle.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
             # To undo the shift after the step, `Lookahead` needs the old weight and this gradient.
             # A large weight has a bucket of its own, and copies of it are costly. In place, both
             # exist elsewhere: the shared model has the old weight, and the sum will equal this
             # first gradient. `Lookahead` still copies what differs from the shared model.
-            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), group.total))
+            lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), bundle.total))
         else:
             lookahead.add(flat, gradient)
         self._lookaheads.append(lookahead)
@@ -369,51 +353,51 @@ class GradientCorrection:
             shared_weights = _split_vector(in_place.model, torch.float32, weights)
             for weight, total, shared_weight in zip(weights, totals, shared_weights, strict=True):
                 self._slots[id(weight)] = _Slot(weight, total, shared_weight=shared_weight)
-        self._make_groups()
+        self._make_bundles()
 
-    def _make_groups(self) -> None:
+    def _make_bundles(self) -> None:
         """Put the slots into buckets on their weights' devices, with their sums."""
         import torch
 
         self._zero_stale_sums()
-        self._groups = []
-        # All groups of one dtype share a workspace, because they are corrected one after the other.
+        self._bundles = []
+        # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
-        pairs = ((local_part(slot.weight), slot) for slot in self._slots.values())
+        pairs = ((local_shard(slot.weight), slot) for slot in self._slots.values())
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
             bucket = Bucket(parts)
             # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
             total = bucket.gather([slot.total for slot in slots], torch.float32)
             for slot, view in zip(slots, bucket.views(total), strict=True):
                 slot.total = view
-            group = _Group(bucket, slots, total)
+            bundle = _Bundle(bucket, slots, total)
             if total.is_cpu and len(slots) > 1:
                 if bucket.dtype not in workspaces:
                     workspaces[bucket.dtype] = total.new_empty(PIECE_VALUES, dtype=bucket.dtype)
                 flat = workspaces[bucket.dtype][: bucket.size]
-                group.workspace = flat, bucket.views(flat)
-            self._groups.append(group)
+                bundle.workspace = flat, bucket.views(flat)
+            self._bundles.append(bundle)
 
-    def _regroup_if_moved(self) -> None:
+    def _rebundle_if_moved(self) -> None:
         """Make new buckets after a `model.to(…)`."""
         if all(
-            slot.weight.device == group.bucket.device and slot.weight.dtype == group.bucket.dtype
-            for group in self._groups
-            for slot in group.slots
+            slot.weight.device == bundle.bucket.device and slot.weight.dtype == bundle.bucket.dtype
+            for bundle in self._bundles
+            for slot in bundle.slots
         ):
             return
         corrections: dict[_Slot, Tensor] = {}
-        for group in self._groups:
-            if group.correction is not None:
+        for bundle in self._bundles:
+            if bundle.correction is not None:
                 corrections.update(
-                    zip(group.slots, group.bucket.views(group.correction), strict=True)
+                    zip(bundle.slots, bundle.bucket.views(bundle.correction), strict=True)
                 )
-        self._make_groups()
+        self._make_bundles()
         if corrections:
             self._use_corrections(corrections)
 
     def _load(self, shared: memoryview | None, weights: Sequence[Tensor]) -> None:
-        """Take this process's parts of the correction and the lookahead."""
+        """Take this process's shards of the correction and the lookahead."""
         import torch
 
         # `shared` is [correction of each weight, then lookahead of each weight].
@@ -421,7 +405,7 @@ class GradientCorrection:
 
         def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
             pairs = zip(weights, parts, strict=True)
-            for weight, shard in own_parts(pairs, self._ranks, torch.bfloat16):
+            for weight, shard in own_shards(pairs, self._ranks, torch.bfloat16):
                 yield shard, self._slots[id(weight)]
 
         self._use_corrections({slot: shard for shard, slot in own(parts[: len(weights)])})
@@ -429,17 +413,16 @@ class GradientCorrection:
             slot.lookahead = shard
 
     def _use_corrections(self, corrections: dict[_Slot, Tensor]) -> None:
-        """Store each slot's correction in its group's flat tensor. This empties `corrections`."""
+        """Store each slot's correction in its bucket's flat tensor. This empties `corrections`."""
         import torch
 
-        for group in self._groups:
-            flat = group.bucket.gather(
-                [corrections.pop(slot) for slot in group.slots], torch.bfloat16
+        for bundle in self._bundles:
+            flat = bundle.bucket.gather(
+                [corrections.pop(slot) for slot in bundle.slots], torch.bfloat16
             )
-            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be a lag,
-            # because the learner writes the next correction there while the script still takes
-            # steps.
-            group.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
+            # On the CPU, `flat` may be a view of the shared memory. Copy it if there can be an
+            # overlap, during which the learner writes the next correction there.
+            bundle.correction = flat.clone() if flat.is_cpu and not self._is_in_place else flat
 
     def _divide_into(self, out: memoryview | None) -> None:
         """Divide each sum of gradients by its number of steps, and write the means to `out`."""
@@ -459,8 +442,8 @@ class GradientCorrection:
 
     def _own_sums(self) -> Iterator[tuple[_Slot, Tensor, int]]:
         """Yield each slot with its sum on the CPU, and its number of steps."""
-        for group in self._groups:
-            for slot, total in zip(group.slots, group.bucket.to_host(group.total), strict=True):
+        for bundle in self._bundles:
+            for slot, total in zip(bundle.slots, bundle.bucket.to_host(bundle.total), strict=True):
                 yield slot, total, slot.steps
 
     def _sums_of_processes(self) -> Iterator[tuple[_Slot, Tensor, int]]:
@@ -472,7 +455,7 @@ class GradientCorrection:
             assert slot.total is not None
             if hasattr(slot.weight, "to_local"):  # FSDP2 has averaged the gradients already
                 sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
-                local_part(sharded).copy_(slot.total)
+                local_shard(sharded).copy_(slot.total)
                 yield slot, self._ranks.whole(sharded).cpu(), slot.steps
             else:
                 replicated.append((slot.total, slot))
@@ -488,16 +471,16 @@ class GradientCorrection:
     def _clear_sums(self) -> None:
         """Begin new sums. The tensors are only marked here, and zeroed at their next use."""
         self._skipped.clear()
-        for group in self._groups:
-            group.is_stale = True
+        for bundle in self._bundles:
+            bundle.is_stale = True
         for slot in self._slots.values():
             slot.steps = 0
 
     def _zero_stale_sums(self) -> None:
-        for group in self._groups:
-            if group.is_stale:
-                group.total.zero_()
-                group.is_stale = False
+        for bundle in self._bundles:
+            if bundle.is_stale:
+                bundle.total.zero_()
+                bundle.is_stale = False
 
     def _drop_lookaheads(self) -> None:
         for slot in self._slots.values():

@@ -1,6 +1,6 @@
-"""Warns of tensors that a training script changes, but that are not exchanged with other peers.
-With such tensors, the peers end with different models. There is no warning for a tensor that the
-script has declared *personal*, which means that it may differ between peers.
+"""Warns of tensors that a script changes, but that are neither exchanged nor declared personal.
+
+With such tensors, the peers end with different models.
 
 Rules kept here:
 - such tensors are reported when they are found, and again at the end. The script goes on, because
@@ -24,7 +24,7 @@ from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import listen_to_steps
 from gossipd.script.model.declarations import named_tensors
 from gossipd.script.model.frozen import CHUNK, TensorHash, hash_tensor
-from gossipd.script.model.tensors import is_ordinary, local_part
+from gossipd.script.model.tensors import is_ordinary, local_shard
 from gossipd.script.model.unfreezing import TrainedModel
 from gossipd.script.terminal import say
 
@@ -74,7 +74,7 @@ class UnsharedWatcher:
         self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
-        # Record the first hashes of all tensors.
+        # Store the first hashes of all tensors.
         self._changed_tensors(hashes_all=True)
         listen_to_steps(self)
 
@@ -156,8 +156,8 @@ class UnsharedWatcher:
             is_large = tensor.numel() > CHUNK
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
-            # Of a sharded tensor, only this process's part is hashed.
-            exact_hash = TensorHash.parse(hash_tensor(name, local_part(tensor))).exact
+            # Of a sharded tensor, only this process's shard is hashed.
+            exact_hash = TensorHash.parse(hash_tensor(name, local_shard(tensor))).exact
             current = dtype_and_shape, exact_hash
             self._hashes[name, number] = current
             if is_known and current != before:
