@@ -1,8 +1,11 @@
-"""Learning on one peer: data, models, training, mixing, checkpoints, and the worker process.
+"""Learning on one peer: data, models, training, mixing, checkpoints, and the learner process.
 
-It knows neither the network nor Trio. `job`, `metadata`, `programs`, `protocol`, `questions`,
-`sandbox` and `schema` are free of torch, because the daemon process imports them; everything else
-may use torch.
+Start reading at `worker`, and then at `learner` and `session`. This package knows neither the
+network nor Trio. `job`, `metadata`, `programs`, `protocol`, `questions`, `sandbox` and `schema` are
+free of torch, because the daemon imports them; everything else may use torch.
+
+The daemon sends the learner *commands* (`protocol`). Other work that needs PyTorch is a *question*
+(`questions`), which a child process answers (`programs`).
 """
 
 import importlib

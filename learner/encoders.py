@@ -1,4 +1,4 @@
-"""Loads the *base* of a job: the pretrained encoder on whose features the job trains."""
+"""Loads the base of a job."""
 
 from __future__ import annotations
 

@@ -1,8 +1,5 @@
 """The exception that the learner raises for mistakes that a user can correct.
 
-The *learner* is the process that trains. Another process, the *daemon*, sends it commands and shows
-its errors to the user.
-
 Rules kept here:
 - the message says what was wrong, where, and what to do about it; users see it unchanged;
 - `kind` is one of `KINDS`, and becomes the `kind` of a `Failed` reply to the daemon;
@@ -18,8 +15,8 @@ from typing import Literal, get_args
 
 from gossipd.messages import Message, Remedy
 
-# What the mistake is in. "layout": the names or shapes of the model's tensors do not fit. "script":
-# a user's own training program. "anew" is no mistake: it asks the daemon to start a new learner.
+# What the mistake is in. "layout": the names or shapes of the model's tensors do not fit. "anew" is
+# no mistake: it asks the daemon to start a new learner.
 Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew", "library"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
 # Texts by which a lack of GPU memory is recognized. The first is in the errors of PyTorch's

@@ -1,6 +1,4 @@
-"""Implements the command `gossipd gpu`: trains small jobs on a GPU, and compares the results with
-the CPU's. It runs in a child process (`learner.programs`). Most trials use the *laboratory*, which
-simulates several peers in one process.
+"""Implements `gossipd gpu`: trains small jobs on a GPU, and compares the results with the CPU's.
 
 Rules kept here:
 - the jobs use the built-in digits or random points, so the report has nothing of the owner's data;
@@ -215,8 +213,6 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
             session.mix(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(model))
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
-        # Load the checkpoint into a second session on the CPU, and compare the hashes of the two
-        # models.
         resumed = Session(configure(device="cpu"), lambda working: None)
         saved, loaded = (
             each_session.hash_model(messages.HashModel(), empty)

@@ -1,8 +1,7 @@
-"""Dispatches the daemon's commands (`learner.protocol.messages`) inside the *learner*, the process
-that trains on one peer.
+"""Dispatches the daemon's commands (`learner.protocol.messages`) inside the learner.
 
-Most commands go to the `Session`, which holds a job's data, model and algorithm. Commands for the
-statistics of a multi-site *study* go to `learner.study`.
+Most commands go to the `Session`, which holds a job's data, model and algorithm. Commands for a
+study's statistics go to `learner.study`.
 
 Rules kept here:
 - no process and no socket: `Learner.answer` takes a command and returns a reply, so that the worker

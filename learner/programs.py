@@ -1,18 +1,17 @@
-"""Runs one function in a child process, which may load PyTorch or a job's code. The daemon and the
-command line use this, because they load neither themselves. A `Reach` lists what a *confined*
-(sandboxed) child may access.
+"""Runs one function in a child process, which may load PyTorch or a job's code.
 
-The function's argument is called a *question* (`learner.questions`), and its result the *answer*.
-The child is started as:
+The daemon and the command line use this, because they load neither themselves. The child is started
+as:
 
     python -m learner.programs MODULE:FUNCTION [NICE]
 
-The child reads the question as JSON from standard input. It prints one JSON object: the `answer`,
-or the `kind` and `message` of a mistake that the owner can correct.
+It reads the function's argument, a question (`learner.questions`), as JSON from standard input. It
+prints one JSON object: the `answer`, or the `kind` and `message` of a mistake that the owner can
+correct.
 
 Rules kept here:
 - whatever else the child prints goes to standard error, also from libraries in C;
-- with a `Reach`, it is confined before it imports the function;
+- with a `Reach`, which lists what it may access, it is sandboxed before it imports the function;
 - with NICE, it runs beside the training: at that lower priority, and with one thread;
 - an answer is checked against its type, because a job's code may have written it;
 - a child that ends without an answer fails with the kind DIED.

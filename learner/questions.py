@@ -1,12 +1,8 @@
-"""The *questions*: requests that the daemon and the command line run in a child process
-(`learner.programs`), because they need PyTorch or a job's code.
+"""The questions that the daemon and the command line ask a child process (`learner.programs`).
 
 A new program is a question here, and a function that takes it and returns its answer. Questions and
 answers are written as JSON, so paths are texts, and a job is its canonical JSON. Answers that go
 unchanged to the owner, as results of the control API or with --json, are dictionaries.
-
-A *run* is one training of a job. A *base* is a pretrained encoder, and its *pin* identifies the
-exact files. A *script* is the owner's own training program.
 """
 
 from __future__ import annotations
@@ -105,10 +101,10 @@ class SavedModel(Question[Table]):
     source: str = ""  # this peer's data source, or '' for the job's
     data_dir: str = ""  # where torchvision finds or stores data sets
     own: Table = field(default_factory=dict)  # the owner's settings for the table
-    # If the job does not record which version of the input preprocessing it used: the message to
+    # If the job does not record which version of the preparation it used: the message to
     # fail with if the version matters. Otherwise ''.
     unknown_preparation: str = ""
-    bases: str = ""  # the folder of pretrained models
+    bases: str = ""  # the folder of bases
 
 
 @dataclass(frozen=True)

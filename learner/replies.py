@@ -1,7 +1,4 @@
-"""Turns an exception in one of the daemon's commands into a reply to the daemon.
-
-The *daemon* is a peer's networking process. It sends commands to the *learner*, the process that
-trains. This module serves learners with and without PyTorch.
+"""Turns an exception in one of the daemon's commands into a reply, with or without PyTorch.
 
 A LearnerError becomes a `Failed` reply with its advice. Any other exception is a bug in gossipd:
 its traceback goes to the log, never into the reply.

@@ -1,16 +1,14 @@
-"""Exports or evaluates the model of a stored *run* (one training of a job), in a child process and
-without a running learner (`questions.SavedModel`).
-
-A checkpoint's *meaning* describes the model's inputs and outputs. Its key FREEZING has the version
-of the rule that chose the frozen layers. The *preparation* is the versioned preprocessing of the
-inputs, whose first version is AS_STORED. *Figures* are metrics.
+"""Exports or evaluates the model of a stored run, in a child process without a running learner.
 
 The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
 
+A checkpoint's *meaning* describes the model's inputs and outputs. Its key FREEZING has the version
+of the rule that chose the frozen layers.
+
 Rules kept here:
 - the newest intact checkpoint counts, and nothing in the run's folder changes;
-- an export needs no data, only the model's code. Checkpoints of earlier releases do not say what
-  the inputs of their model are, so for them the data are loaded.
+- an export needs no data, only the model's code. Checkpoints of earlier releases store no meaning,
+  so for them the data are loaded.
 """
 
 from __future__ import annotations
@@ -125,8 +123,8 @@ def _check_preparation(job: Job, question: SavedModel) -> None:
 
 
 def _stored_meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
-    """Return the checkpoint's description of its model's inputs and outputs. One release wrongly
-    recorded its own version of the preparation for older models, which is corrected here.
+    """Return the checkpoint's meaning. One release wrongly recorded its own version of the
+    preparation for older models, which is corrected here to the first version, AS_STORED.
     """
     if saved.meaning and job.data.preparation == AS_STORED:
         return saved.meaning | {"preparation": AS_STORED, "have_pixels": False}

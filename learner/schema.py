@@ -1,17 +1,14 @@
 """Parse a TOML or JSON table into a frozen dataclass, strictly, and report every mistake at once.
 
 A *table* is a dictionary, and a *section* is a table within a table. A dataclass declares its
-fields with `setting`, `section` and `found`, and `parse` builds it from a table.
-
-This module also goes the other way. `as_table` turns such a dataclass back into a table, `declared`
-lists its settings, and `commented_toml` writes a template with all keys and their help.
+fields with `setting`, `section` and `found`, and `parse` builds it from a table. `as_table` and
+`commented_toml` go the other way.
 
 Rules kept here:
 - the dataclass is the schema: types, defaults, choices and bounds are read from its fields;
 - unknown keys, wrong types and values out of bounds are collected and raised together;
-- each problem names the file and the key, says what is wrong and what would be right.
-
-No torch, no I/O.
+- each problem names the file and the key, says what is wrong and what would be right;
+- no I/O.
 """
 
 from __future__ import annotations
@@ -335,7 +332,6 @@ def _check_bounds(
     choices = field.metadata.get("choices") or ()
     minimum = field.metadata.get("minimum")
     maximum = field.metadata.get("maximum")
-    # `also` allows strings beyond the choices: a description of their form, and a test.
     form, is_possible = field.metadata.get("also") or ("", lambda value: False)
     for item in value if isinstance(value, tuple) else (value,):
         if len(problems) > MAX_PROBLEMS:

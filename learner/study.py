@@ -1,8 +1,6 @@
-"""Loads the study package into a learner process. No other module of the learner imports it.
+"""Loads the package `gossipd_study` into a learner. No other module of the learner imports it.
 
-A *study* is a job among named data owners, its *sites*. Its statistics are computed from *totals*:
-sums over all sites. The package `gossipd_study` does that. A learner loads it at the first command
-about totals, so other jobs do not pay for the import.
+A learner loads it at the first command about totals, so other jobs do not pay for the import.
 """
 
 from __future__ import annotations

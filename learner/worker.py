@@ -1,8 +1,7 @@
 """The learner process: `python -m learner.worker --fd N`, started by the daemon.
 
-The learner trains the model; the daemon does the networking. The daemon's first command decides
-what this process serves: a study's statistics, plain averages of tensors, or training. Only
-training imports PyTorch.
+The daemon's first command decides what this process serves: a study's statistics, plain averages of
+tensors, or training. Only training imports PyTorch.
 
 Rules kept here:
 - blocking I/O: receive a command on the inherited socket, send exactly one reply;
