@@ -97,7 +97,8 @@ class _Entries:
 
 @dataclass(frozen=True, slots=True)
 class _Moment:
-    """This peer's round, and how many rounds it has really trained. Jumps and repeats part them."""
+    """This peer's round, and how many rounds it has really trained. They differ after a jump or a
+    repeat."""
 
     round: int
     trained: int
@@ -161,8 +162,9 @@ class History:
     def own_share(self, holders: Collection[str], *, round: int) -> float:
         """Return how much of its own model this peer keeps when it enters after `round`.
 
-        That is 0 without a split. Otherwise it is the share of the rounds since the split that this
-        peer has trained: 1 for a half of the network, and nearly 0 for a machine that has slept.
+        That is 0 without a split. Otherwise it is the fraction of the rounds since the split that
+        this peer has trained: 1 for a half of the network, and nearly 0 for a machine that has
+        slept.
         """
         # Members of this peer's own half may have entered before it.
         other_half = set() if self._in_reach is None else set(holders) - self._in_reach

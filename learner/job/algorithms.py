@@ -1,10 +1,8 @@
-"""Lists the *traits* of each learning algorithm: the properties that the rest of gossipd must know
-without running it.
+"""Lists each algorithm's traits: what the rest of gossipd must know without running it.
 
-The job's checks, the daemon's exchange of models and the simulator read this table. The algorithms
+The job's checks, the daemon's exchange of models and the laboratory read this table. The algorithms
 themselves are in `learner.algorithms`. For a user's own algorithm, the job states the traits. W is
-the mixing matrix, which has the weights by which peers average their neighbours' models. Free of
-torch.
+the mixing matrix.
 """
 
 from __future__ import annotations
@@ -33,7 +31,7 @@ class Traits:
     # Whether peers of protocol versions 12 and 13 average with one partner in a round, which
     # applies the opposite step later.
     pairs: bool = False
-    robust: bool = True  # whether a Byzantine-robust rule can replace W
+    robust: bool = True  # whether a robust rule can replace W
     # Whether two neighbours may exchange models over several rounds, if a transfer takes longer
     # than a round. This only suits algorithms that tolerate an additional step of the model: d2
     # diverges, gradient tracking loses accuracy, and push-sum would need the mass too.
@@ -72,8 +70,7 @@ SEND_TRAINED = ("dpsgd", "qg-dsgdm", "scaffold")
 BY_FRAGMENTS = ("dpsgd", "qg-dsgdm")
 RUN_AHEAD = ("dpsgd", "qg-dsgdm")
 
-# This algorithm's steps are SGD with Nesterov momentum, so a user's training script can take them
-# with its own optimizer.
+# This algorithm's steps are SGD with Nesterov momentum, so a script's own optimizer can take them.
 QUASI_GLOBAL = "qg-dsgdm"
 # This algorithm corrects the gradients of any optimizer, and sends their mean beside the model.
 SCAFFOLD = "scaffold"

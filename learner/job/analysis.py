@@ -1,14 +1,7 @@
 """Works out which table columns a job's section [statistics] uses, and checks that section.
 
-The statistics of a multi-site study are a table of patient characteristics, a regression, and
-survival curves. The *outcome* is the predicted column, and the other columns are *inputs*. The
-*compared* column defines the treatment arms. A regression's *terms* are the columns that get
-coefficients. *Totals* are the exact sums over all sites from which all this is computed. No numpy.
-
-A *study* is a job that names its participants, the *sites*; its *roster* is the list of them. The
-*exposure* is a row's time at risk in a Poisson regression, and the *entry* is the time from which a
-row is at risk in a Cox regression. A *script* is a user's own training program. In a message,
-`page=` is the wording for the web UI.
+The statistics are Table 1, a regression, and survival curves. All columns but the outcome are
+*inputs*, and the *compared* one defines the treatment arms. No numpy.
 """
 
 from __future__ import annotations
@@ -95,7 +88,7 @@ class Analysis:
 
     @property
     def allows_exact_times(self) -> bool:
-        """Whether the curves may use exact times when the owners' threshold for small counts is 1.
+        """Whether the curves may use exact times when the owners' threshold for small cells is 1.
         That is not so if the job asks for a longer time step than the default.
         """
         return self.time_step <= self._default_time_step
@@ -110,7 +103,6 @@ class Analysis:
     @property
     def terms(self) -> list[str]:
         """The columns of the regression that get estimates. The compared column comes first."""
-        # By default, all inputs are terms. `dict.fromkeys` removes duplicates and keeps the order.
         names = [self.settings.compare, *(self.settings.terms or self.inputs)]
         return [name for name in dict.fromkeys(names) if name and name != self.follow_up]
 
@@ -122,7 +114,9 @@ class Analysis:
 
     @property
     def follow_up(self) -> str:
-        """The column with each row's exposure or time of entry, or ''. A job has only one."""
+        """The column with each row's exposure (Poisson) or time of entry (Cox), or ''. A job has
+        only one.
+        """
         return self.settings.exposure or self.settings.entry
 
     @property
@@ -160,8 +154,6 @@ class Analysis:
         outcome = self.columns[self.outcome]
         if outcome.kind == "number":
             return ("linear", "poisson")
-        # A time to an event needs Cox, and two classes need logistic regression. There is no
-        # regression for more classes.
         if self.time:
             return ("cox",)
         return ("logistic",) if len(outcome.classes) == 2 else ()
@@ -207,7 +199,7 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
     settings = job.statistics
     evaluates = job.study.evaluation != "none"
     # Two features need totals: the evaluation of the model over all sites, and statistics, either
-    # built in or computed by a script. The loop checks each feature that the job asks for.
+    # built in or computed by a script.
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
     for key in filter(asked.get, asked):
         if job.privacy.active:
@@ -219,7 +211,6 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
     # `statistics.only` means that the job trains no model.
     if settings.only and not asked["statistics"]:
         yield "statistics.only", "leaves nothing to do", "set table_one, regression or curves"
-    # `statistics.script` means that the owners' script computes totals of its own.
     if settings.script and not job.trains_script:
         yield "statistics.script", "needs the owners' script", 'set model.name = "script"'
     if settings.script and job.has_statistics:
@@ -252,7 +243,7 @@ def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iter
 
 def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
     """Yield the mistakes in the settings of [statistics] that name columns. The keys lack the
-    prefix "statistics.". `suggestion` makes a hint from the names that would be valid.
+    prefix "statistics.".
     """
     settings = analysis.settings
     if (name := settings.outcome) and name not in analysis.predicted:

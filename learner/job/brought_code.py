@@ -2,7 +2,7 @@
 
 A job file names such code as `model.name = "net.py:Net"`, with net.py in the same folder. The job
 then has the source text in `model.code`. When the text travels separately, `model.attached` has its
-hash instead. Each peer's owner reads the code before it runs, and it runs in a sandbox
+hash instead. Each owner reads the code before it runs, and it runs in a sandbox
 (`learner.sandbox.confinement`).
 
 Rules kept here:

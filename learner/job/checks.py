@@ -1,13 +1,7 @@
-"""Checks of a job that need no data. `learner.job.reading` calls them when it reads a job.
+"""Checks a job's partition, its metrics, and its settings for a script or other code from outside.
 
-They cover the *partition* (how a data set that all peers have is divided among them), the metrics
-(*figures*), and the settings for a user's own training script or other code. Each check returns a
-list of problems; `source` names the job in their messages. No torch.
-
-A *part* is one peer's share of the partition. The *task* (`data.target`) is the kind of prediction,
-such as classification or survival. A *code reference* is a name such as `package.module:name`. An
-algorithm's *traits* are its properties (`learner.job.algorithms`). A `Problem` is (source, key,
-what is wrong, hint).
+These checks need no data. The *task* (`data.target`) is the kind of prediction, such as
+classification or survival.
 """
 
 from __future__ import annotations
@@ -152,7 +146,7 @@ def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem
 
 def _check_ratios(partition: Partition, source: str) -> list[Problem]:
     """Check a partition of the kind "ratios". `ratios` has one row for each part, with the relative
-    frequency of each class. `fractions` has each part's fraction of all samples.
+    frequency of each class. `fractions` has each part's fraction of all records.
     """
     problems = _check_per_part(partition, "ratios", source)
     width = len(partition.ratios[0]) if partition.ratios else 0

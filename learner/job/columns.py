@@ -1,23 +1,16 @@
-"""The section `[data.columns]` of a job, which says what each column of a table means.
+"""The section `[data.columns]` of a job, which says what each column of the owners' tables means.
 
-Each *owner*, the person who runs a peer, has a table of their own. This section describes the
-columns that all these tables have, for example:
+For example:
 
     "age" = {kind = "number", unit = "years", typical = 60, spread = 10}
     "outcome" = {kind = "category", values = ["home", "transfer"], predict = true}
 
 `gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
-column into inputs of the model. This module does not import torch.
+column into inputs of the model. There, UNSEEN has the kinds of columns that the model does not
+read, and SCALED those that are standardized: numbers and dates.
 
 `Column` describes one column for all owners. `OwnTable` has one owner's private settings, which
-translate that owner's table to these columns. A *matching* is such a translation of headings,
-values and units that is stored for one job. A *group* is the rows of one person. `UNSEEN` has the
-kinds of columns that the model does not read, and `SCALED` has the kinds that are standardized:
-numbers and dates.
-
-In the functions of this file, a parameter called `table` is the TOML table `[data.columns]` as a
-dictionary, and not the owner's data. `source` names the file in error messages. In a `setting`,
-`since` is the first protocol version that knows the key.
+translate that owner's table to these columns.
 """
 
 from __future__ import annotations
@@ -302,8 +295,6 @@ def _column_mistake(name: str, column: Column) -> str:
     is_empty_category = is_category and not (column.values or column.buckets)
     if is_empty_category or (column.values and not is_category):
         return "a category needs its values, and only a category has them"
-    # Look for duplicates. Unless `exact` is set, values are compared in a normalized form
-    # (`folded`), which ignores capital letters.
     distinct_values = set(column.values if column.exact else map(folded, column.values))
     if len(distinct_values) < len(column.values):
         return "two of its values are the same, apart from capital letters; or set exact = true"
@@ -353,7 +344,6 @@ def _input_mistake(column: Column) -> str:
         return "spread must be above 0"
     if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
         return "log_around and levels must be numbers of a usual size"
-    # `shares` maps values of the column to the fraction of the rows that have them.
     known = {"yes"} if column.kind == "yes/no" else set(column.values)
     for value, share in column.shares.items():
         if value not in known:
@@ -427,7 +417,6 @@ def check_columns(data: Any, source: str) -> list[Problem]:
         return [Problem(source, "data.groups", "is for folders of images", hint)]
     if not data.columns:
         return []
-    # Check each column by itself, and then that some task can predict the predicted columns.
     try:
         columns = read(data.columns, source)
     except SchemaError as error:

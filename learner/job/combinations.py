@@ -1,26 +1,7 @@
-"""Checks which settings of a job can be combined. `learner.job.reading` calls these checks, and
-docs/reference/combinations.md is generated from them. No torch.
+"""Checks which settings of a job can be combined. Each conflict has a reason and a remedy.
 
-The settings are:
-- the encoding of the models that peers send (`gossip.wire`);
-- *fragments*: each round sends only one slice of the model;
-- *personal layers*, which are trained but never sent;
-- the *weighting* of the peers in an average;
-- the *robust rule*, which limits the influence of Byzantine peers (`liars`);
-- the algorithm, sync or async mode, the length of rounds, and differential privacy.
-
-Each conflict has a reason and a remedy for the user. `source` names the job in these messages. An
-algorithm *from outside* is a user's own class.
-
-Two further checks are at the end of the file. `weakness` warns of combinations that are allowed but
-work badly. `added_in_13` and `refused_in_17` name the combinations that older peers refuse.
-
-`job.traits` has the properties of the job's algorithm (`learner.job.algorithms`), and
-`job.message_fields` lists the vectors and scalars that the algorithm sends in a round
-(`learner.job.fields`). A *code reference* is a name such as `package.module:Class`, which points to
-a user's own code. A *script* is a user's own training program. `algorithm.contraction` turns on
-Chebyshev acceleration of the averaging, and `job.accelerates` says whether it is set for an
-algorithm that may use it.
+docs/reference/combinations.md is generated from these checks. `weakness` warns of combinations that
+are allowed but work badly. `added_in_13` and `refused_in_17` name those that older peers refuse.
 """
 
 from __future__ import annotations
@@ -119,9 +100,7 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     # fp32 is exact. For "auto", `learner.job.wires` later chooses an encoding without conflicts.
     if wire in ("fp32", "auto"):
         return []
-    # A user's own algorithm is exempt from some checks below if it tolerates inexact models. It
-    # states that with the trait `over_rounds`. `only_averages` is true if the algorithm has that
-    # trait, and the job has neither a robust rule nor weighting by quality.
+    # An algorithm from outside is exempt from some checks below if it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
     # `pairs` marks an algorithm in which two peers average with each other, as in AD-PSGD.
     if job.traits.pairs and not is_tolerant:
@@ -157,8 +136,6 @@ def check_fragments(job: Job, source: str) -> list[Problem]:
         return []
     or_unfragmented = "or set gossip.fragments = 1"
     conflicts = []
-    # Each conflict below is (the reason, the remedy). `freezes` means that the job trains only some
-    # of the weights.
     if job.model.freezes:
         reason = "a job that trains few weights sends only these"
         conflicts.append((reason, f'set model.trained = "all", {or_unfragmented}'))
@@ -386,9 +363,7 @@ def weakness(job: Job) -> str:
 
 
 def _lost_accuracy(job: Job) -> str:
-    """Return a warning if the job combines a robust rule with messages that have only a part of the
-    model (fragments or topk). Otherwise return ''.
-    """
+    """Return a warning if the job combines a robust rule with fragments or topk, or else ''."""
     gossip = job.gossip
     form = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
     if not form or not job.robust.active or job.robust.rule == "mean":

@@ -35,7 +35,7 @@ REACH = 16
 
 @dataclass(frozen=True, slots=True)
 class Scaling:
-    """How a peer scales its steps, or how a group has agreed to."""
+    """How a peer scales its steps, or how partners have agreed to."""
 
     kind: str = ""  # of the optimizer; '' if steps cannot be scaled, or are not
     damping: float = 0.0  # 0 for a peer that has no factors yet, such as one that joins
@@ -66,7 +66,7 @@ class Scaling:
 
 
 def announced(own: Scaling, *, is_complete: bool) -> Scaling:
-    """Return what a peer announces. On a complete graph, each owner speaks for itself."""
+    """Return what a peer announces. On a complete graph, it need not pass on others' distances."""
     return replace(own, distance=REACH) if is_complete else own
 
 

@@ -1,11 +1,10 @@
-"""Recognises and checks the names of data sources (`data.source`), in a job or in a peer's
-configuration.
+"""Recognises and checks the names of data sources (`data.source`) of a job or a peer.
 
 A source is one of:
 - a built-in data set, such as `mnist`;
 - `own`, which tells each peer to use the source in its own configuration;
 - a kind and a path, such as `csv:/data/ward.csv`; `csv` stands for every format of table;
-- a *code reference*, `package.module:factory`.
+- a code reference, `package.module:factory`.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ TABLES = {
     *(".sav", ".zsav", ".dta", ".sas7bdat", ".xpt"),
 }
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}  # extensions of compressed files
-# A large table can be a folder of Parquet files, its *parts*. Files whose names end like this may
+# A large table can be a folder of Parquet files. Files whose names end like this may
 # be in that folder too, and are ignored: notes, and files that gossipd or the system writes.
 BESIDE_PARTS = (
     "readme",
@@ -154,7 +153,7 @@ def missing_path(text: str) -> str:
 
 
 def is_public(source: str) -> bool:
-    """Return whether the source's samples are public, and so no owner's private data."""
+    """Return whether the source's records are public, and so no owner's private data."""
     return source in SOURCES and source != OWN
 
 
@@ -165,7 +164,7 @@ def is_local(source: str) -> bool:
 
 def upload_with(path: str | Path) -> Path | None:
     """If an absolute path is inside an *upload*, return the upload's folder, else None. An upload
-    is a copy of data that the user has made through the browser page.
+    is a copy of data that the user has made through the page.
     """
     # An upload's folder is …/uploads/ followed by 32 hex digits.
     match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)

@@ -1,14 +1,8 @@
-"""Chooses the algorithm for a job that trains a user's own script and names no algorithm.
+"""Chooses the algorithm for a script's job that names none.
 
-The choice is between `dpsgd`, which plainly averages models, and `scaffold`, which also *corrects*
-the gradients against client drift. The *leader* is the peer that submits the job. A *run* is one
-training of a job; a new job may continue the run of an earlier job. No torch.
-
-The *open keys* are those of [algorithm] that the job's file leaves out. `job.algorithm_keys` has
-the keys that the file does write there, or is None if gossipd has nothing to choose.
-
-When such a job is read, it gets dpsgd with equal weights, as in 0.4.0. The leader's daemon then
-chooses (`daemon.job.training.defaults`), and the first row that fits counts:
+The choice is between `dpsgd`, which plainly averages models, and `scaffold`, which also corrects
+client drift. When such a job is read, it gets dpsgd with equal weights, as in 0.4.0. The leader's
+daemon then chooses (`daemon.job.training.defaults`), and the first row that fits counts:
 
 | if | algorithm |
 |---|---|
@@ -72,7 +66,7 @@ def as_submitted(job: Job) -> dict[str, Any]:
         job, lambda setting, value: setting.since >= EXPERIMENTS_SINCE and value == setting.default
     )
     # The table has all other settings, so remove again what the job's file has left open: the
-    # length of the run, keys of [algorithm], and the plan for compression.
+    # run length, keys of [algorithm], and the plan.
     table = leaving_length_open(table, job)
     if job.algorithm_keys is not None:
         algorithm = table.pop("algorithm")

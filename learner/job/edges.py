@@ -1,12 +1,13 @@
-"""Parses and checks the edges of a graph that a job lists explicitly (`gossip.edges`). The graph
-says which peers average (*mix*) their models with each other. An edge has one of three forms:
+"""Parses and checks the edges of a mixing graph that a job lists explicitly (`gossip.edges`).
+
+An edge has one of three forms:
 
     "hospital-a hospital-b"          they mix with each other; `gossip.mixing` gives the weights
     "hospital-a hospital-b 0.3"      each gives the other's model the weight 0.3
     "hospital-a -> hospital-b 0.3"   directed: only hospital-b mixes in the model of hospital-a
 
 A peer is given by its name (without spaces) or its full id. A peer's own weight is 1 minus the
-weights of its edges. No torch, no I/O.
+weights of its edges. No I/O.
 """
 
 from __future__ import annotations

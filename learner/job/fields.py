@@ -1,12 +1,8 @@
-"""Lists the *fields* of each algorithm's message. No torch.
+"""Lists the fields of each algorithm's message: named vectors and scalars, such as the model.
 
-A *message* is what a peer sends to its neighbours in a round. Its fields are named vectors and
-scalars, such as the model or a *tracker* (an estimate of the mean gradient of all peers). From the
-fields, the job's checks derive which other settings an algorithm supports. For example, a round may
-send only a *fragment* of the model, or leave out *personal layers*.
-
-`learner.model.sent_values` gives the fields their places in a message, and
-`learner.exchange.wire_format` encodes them.
+From the fields, the job's checks derive which other settings an algorithm supports, such as
+fragments or personal layers. `learner.model.sent_values` gives the fields their places in a
+message, and `learner.exchange.wire_format` encodes them.
 """
 
 from __future__ import annotations

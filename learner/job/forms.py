@@ -1,6 +1,6 @@
 """The forms of a round's messages, and the row by which a peer mixes them.
 
-A message's *form* says what its bytes are, and how they enter the mean. The form of a peer's own
+A form says what a message's bytes are, and how they enter the mean. The form of a peer's own
 message selects the way of mixing; `docs/reference/architecture.md` has a table of these ways.
 """
 

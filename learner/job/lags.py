@@ -1,12 +1,9 @@
-"""The mixing weights of a sync round with *idle* peers, for daemons and the laboratory.
-
-An idle peer has taken no training step, for example because its script has ended. The other peers
-are *active*.
+"""The mixing weights of a sync round with idle peers, for daemons and the laboratory.
 
 Theory of operation. An idle peer's message lacks the newest training steps, so averaging with it
 undoes a part of these steps. But giving it the weight zero would disconnect a graph such as a ring.
-So each peer announces its `lag`: how many of the last rounds have no step in its message. It is 0
-at an active peer. At an idle peer, it becomes the number of edges to the nearest active peer. Then:
+So each peer announces its lag. It is 0 at an *active* peer, which takes steps. At an idle peer, it
+becomes the number of edges to the nearest active peer. Then:
 
 - a peer takes the mean of the messages with the smallest lag. At an idle peer, these are messages
   of other peers;
@@ -80,8 +77,7 @@ class Lags:
 
     def __init__(self, job: Job) -> None:
         self._job = job
-        # By fragment (the part of the model that a round sends): the last round whose steps are in
-        # the model, and this peer's last message.
+        # By fragment: the last round whose steps are in the model, and this peer's last message.
         self._stepped = [0] * job.gossip.fragments
         self._previous: dict[int, OwnMessage] = {}
         # This peer's messages are kept until this round. So they take memory only while peers are
@@ -102,7 +98,7 @@ class Lags:
         """Return the lag of this peer's message of round `number`."""
         if not heeds_lags(self._job, number):
             return 0
-        # Rounds send the fragments in turn, so `number % fragments` selects this round's fragment.
+        # `number % fragments` is this round's fragment.
         return max(0, number - self._stepped[number % len(self._stepped)])
 
     def weigh(

@@ -1,12 +1,7 @@
-"""Tracks who decides how long a user's training script trains: the job's file, or the script.
+"""Tracks who decides a script's run length: the job's file, or the script.
 
-The *length* is the number of rounds and the local steps in each round (LENGTH_KEYS). If the job's
-file leaves out one of these keys, the key is *open*, and the script may choose it
-(`gossipd.script.runs.run_length`).
-
-`Job.length_keys` lists the keys that the file has set. For a job that has been submitted to the
-network, it is None: such a job has values for all keys, and does not show where they came from. No
-torch.
+The script may choose each of LENGTH_KEYS that is open (`gossipd.script.runs.run_length`). A posted
+job has values for all keys, and does not show where they came from.
 """
 
 from __future__ import annotations

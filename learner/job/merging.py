@@ -1,22 +1,20 @@
-"""Defines the *merge* at the end of a job: further exchanges that only average the models, without
-training. The daemon and the simulator both use these settings.
+"""The settings of the merge at the end of a job, for daemons and the laboratory.
 
 After the last round, the models of peers with unequal data differ, and their average is better than
-each of them. The merge uses the graph `base-k`, in which a peer has one partner in each step. Every
-peer then has the exact average after about 2·log₂ n steps (Zhu et al., "On the surprising
+each of them. The merge uses the graph `base-k`, in which a peer has one partner in each exchange.
+Every peer then has the exact average after about 2·log₂ n exchanges (Zhu et al., "On the surprising
 effectiveness of a single global merging in decentralized learning", ICLR 2026).
 
 Rules kept here:
 - if the job lists the edges of its graph, other connections may be forbidden. The merge then uses a
   spanning tree of that graph, which also gives the exact average;
-- a Byzantine-robust rule needs several neighbours at once to detect bad models. Such jobs merge
-  over their usual graph, which only brings the models closer;
+- a robust rule needs several neighbours at once to detect bad models. Such jobs merge over their
+  usual graph, which only brings the models closer;
 - values are sent as float32. Only a job with top-k compression (`topk`, `sparse`) rounds them to 8
   bits;
 - sums in another order round differently. So if two peers' models count as equal, both peers keep
   the model with the lower digest, until all have the same bits. This is not possible with 8 bits;
-- a job that sends its model in *fragments* (one slice in each round) also merges one fragment in
-  each step, and all fragments with the same partners.
+- a job with fragments merges one in each exchange, and all of them with the same partners.
 """
 
 from __future__ import annotations
@@ -26,7 +24,7 @@ from dataclasses import replace
 
 from learner.job.settings import Algorithm, Job
 
-# A *pass* is one sequence of steps that gives the exact average. If all exchanges succeed, the
+# A *pass* is one sequence of exchanges that gives the exact average. If they all succeed, the
 # models are equal after the first pass, and have the same bits after one or two more.
 MAX_PASSES = 8
 # Models count as equal up to this distance, relative to their norm, for each wire format.

@@ -1,6 +1,7 @@
-"""Implements `data.groups`: patterns that find a patient's id in the path of a picture. All
-pictures of one patient form a *group*, which is never split between training and evaluation. Each
-example shows a pattern and a path that it matches:
+"""Implements `data.groups`: patterns that find a patient's id in the path of a picture.
+
+The pictures with one id are a group of records. Each example shows a pattern and a path that it
+matches:
 
     "{group}/*"     ill/P017/scan-1.png
     "{group}_*"     ill/P017_left.png
@@ -8,7 +9,7 @@ example shows a pattern and a path that it matches:
 
 A pattern with a slash matches the path below the class folder (here `ill`). Any other pattern
 matches the file's name. The file's extension is ignored. Patterns are not regular expressions,
-because a job's author could stall a peer with a slow regular expression.
+because the leader could stall a peer with a slow one.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Handles a data owner's own spellings of the values in one table column (its entry in
-`data.values`).
+"""Handles an owner's own spellings of the values in one table column (its entry in `data.values`).
 
 The job lists the values of a column, such as "female" and "male". An owner's table may use other
 *words* for them. The entry maps each value of the job to one word, or to a list of words:

@@ -1,27 +1,23 @@
-"""Balances peers of different speeds in rounds of a fixed duration (`training.round_s`).
+"""Balances peers of different speeds in rounds by the clock (`training.round_s`).
 
-A *site* is one peer, and its *pace* is the number of steps that it takes in a round. A site's
-*change* is what these steps do to its model. A *turn* is one round's steps of a user's training
-script.
+Theory of operation. A peer that takes more steps than others would pull the joint model towards its
+own data. So each peer scales its update as if it had taken the same number of steps, the *effective
+steps* (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). There is no server to choose that
+number: each peer announces its *pace*, its steps in a round, to all members, and each peer computes
+the number from all paces.
 
-Theory of operation. A site that takes more steps than others would pull the common model towards
-its own data. So each site scales its change as if it had taken the same number of steps, the
-*effective steps* (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). There is no server to
-choose that number: each site announces its pace to all members, and each site computes the number
-from all paces.
-
-Scaling afterwards assumes that the change is proportional to the steps, which holds only for small
-learning rates. So a site does as much of the scaling as it can by adjusting its learning rate
+Scaling afterwards assumes that the update is proportional to the steps, which holds only for small
+learning rates. So a peer does as much of the scaling as it can by adjusting its learning rate
 (`rate_share`).
 
 Rules kept here:
-- the effective steps are the harmonic mean of the paces, so the sites' scales are 1 on average.
-  FedNova's arithmetic mean would stretch the common change beyond what any site has tried;
-- they are also limited so that the slowest site stretches its change by at most PLANNED_SCALE. A
-  site that is slower than it announced stretches by at most MAX_SCALE, whatever the others claim,
+- the effective steps are the harmonic mean of the paces, so the peers' scales are 1 on average.
+  FedNova's arithmetic mean would stretch the mean update beyond what any peer has tried;
+- they are also limited so that the slowest peer stretches its update by at most PLANNED_SCALE. A
+  peer that is slower than it announced stretches by at most MAX_SCALE, whatever the others claim,
   and so has less influence;
-- a pace names the round from which it counts, so a site that gets it early does not use it early;
-- a pace that is not repeated expires, so a site that has left or pauses does not slow the others.
+- a pace names the round from which it counts, so a peer that gets it early does not use it early;
+- a pace that is not repeated expires, so a peer that has left or pauses does not slow the others.
 """
 
 from __future__ import annotations
@@ -34,16 +30,16 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 
-# A step that would just reach a minimum stays stable with up to twice the learning rate. So does a
-# change that is stretched to twice its length. A slow site does both, so MAX_SCALE is 2 × 2.
+# A step that would just reach a minimum stays stable with up to twice the learning rate. So does an
+# update that is stretched to twice its length. A slow peer does both, so MAX_SCALE is 2 × 2.
 # PLANNED_SCALE leaves room for a varying number of steps.
 PLANNED_SCALE = 3.0
 MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # the smallest factor of the learning rate, so that steps are not lost to rounding
 MAX_STEPS = 10**8  # in one round; a larger claim is not believed
-# With a robust rule, no site counts as slower than the median site by more than this factor.
+# With a robust rule, no peer counts as slower than the median peer by more than this factor.
 MAX_SLOWDOWN = 4
-# A site announces the median steps of its last RECENT rounds when that median has changed by more
+# A peer announces the median steps of its last RECENT rounds when that median has changed by more
 # than TOLERANCE. It repeats the announcement once both REPEAT_ROUNDS and REPEAT_S have passed. An
 # announcement expires after EXPIRY times as long.
 RECENT = 3
@@ -60,7 +56,7 @@ REMEMBERED_TURNS = 5
 
 @dataclass(frozen=True, slots=True)
 class Pace:
-    """A site's announcement of its pace."""
+    """A peer's announcement of its pace."""
 
     since: int  # the first round for which `steps` counts
     steps: int  # the steps in each round
@@ -87,7 +83,7 @@ class Pace:
 
 
 class OwnPace:
-    """Decides when a site announces its pace, and which one."""
+    """Decides when a peer announces its pace, and which one."""
 
     def __init__(self, round_s: float) -> None:
         self._repeat = _repeat_rounds(round_s)
@@ -95,7 +91,7 @@ class OwnPace:
         self._announced: Pace | None = None
 
     def after(self, round: int, steps: int) -> Pace | None:
-        """Record that the site has taken `steps` in a round. Return its pace if it must be
+        """Record that the peer has taken `steps` in a round. Return its pace if it must be
         announced now.
         """
         self._recent.append(min(steps, MAX_STEPS))
@@ -139,11 +135,10 @@ def carried(steps: int, momentum: float) -> float:
 
 
 def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_robust: bool) -> int:
-    """Compute the effective steps; 0 if no site has announced its pace.
+    """Compute the effective steps; 0 if no peer has announced its pace.
 
-    `paces` has a pair for each site: its steps (0 if unknown), and its weight in the average of the
-    models. For `momentum`, see `effect`. `is_robust` is true if the job has a robust rule against
-    Byzantine peers.
+    `paces` has a pair for each peer: its steps (0 if unknown), and its weight in the average of the
+    models. For `momentum`, see `effect`. `is_robust` is true if the job has a robust rule.
     """
     if not (known := [(steps, weight) for steps, weight in paces if steps]):
         return 0
@@ -163,13 +158,13 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
 
 
 def scale(steps: int, effective: int, momentum: float) -> float:
-    """Return the factor for the change that the gradients of a site's `steps` have made."""
+    """Return the factor for the change that the gradients of a peer's `steps` have made."""
     return min(MAX_SCALE, effect(effective, momentum) / effect(steps, momentum))
 
 
 def rate_share(expected_scale: float) -> float:
-    """Return the factor for a site's learning rate. A fast site (scale below 1) takes shorter
-    steps. A slow site must stretch its change, which is risky, so it splits the factor evenly
+    """Return the factor for a peer's learning rate. A fast peer (scale below 1) takes shorter
+    steps. A slow peer must stretch its update, which is risky, so it splits the factor evenly
     between its learning rate and the final scaling.
     """
     return max(MIN_SHARE, min(expected_scale, math.sqrt(expected_scale)))

@@ -1,11 +1,9 @@
-"""Plans how peers exchange models on a slow network, from measured times. A pure function; no
-torch.
+"""Computes the plan for slow lines from measured times, as a pure function.
 
-A *plan* says with how many bits for each weight an owner compresses its message, and how many
-rounds lie between two exchanges. Only a job's fixed plan has *overlap*, steps during an exchange:
-they gain little, and cost the script its joint model.
+The plan has each owner's bits for a weight, and the span of a turn. Only a job's fixed plan has
+overlap: it gains little, and costs the script its joint model.
 
-The aim is the joint model's quality after a given time. The remedies are, in this order:
+The aim is the joint model's quality after a given time. The means are, in this order:
 - nothing, if whole messages are quick enough;
 - compression, down to ENOUGH_BITS;
 - longer turns, until a turn takes TURN_EXCHANGES times as long as an exchange;
@@ -28,7 +26,7 @@ GOOD_SHARE = 0.8
 NEGLIGIBLE_S = 0.5
 # Smaller messages are never compressed: round trips take longer than their bytes.
 MIN_MESSAGE_BYTES = 32_768
-STEPS_SHARE = 0.88  # a message gets more than ENOUGH_BITS only if steps keep this share of the time
+STEPS_SHARE = 0.88  # a message gets more than ENOUGH_BITS only if steps keep this part of the time
 NO_STEPS_S = 1e-6  # a round with less time in steps than this counts as having no steps
 # Bits for each weight in one message. Fewer bits in shorter turns give worse models.
 ENOUGH_BITS = 3.0
@@ -42,7 +40,7 @@ MIN_EXCHANGES = 25  # in a run
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What a run has to exchange, and which remedies it allows."""
+    """What a run has to exchange, and what its plan may do."""
 
     weights: int  # the number of weights that are exchanged
     whole_bytes: int  # the size of an uncompressed message
@@ -68,7 +66,7 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How a group exchanges its models."""
+    """How the owners exchange their models."""
 
     bits: tuple[float, ...] = ()  # the bits for each weight, by owner; () for no compression
     rounds: int = 1  # the rounds between two exchanges
@@ -76,7 +74,7 @@ class Plan:
 
 
 def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
-    """Return the plan of a group. All members get the same one from the same measurements."""
+    """Return the owners' plan. All members get the same one from the same measurements."""
     round_s = max(owner.steps_s for owner in owners)
     whole_work_s = max(owner.whole_work_s for owner in owners)
     # The time for one exchange of uncompressed messages.
@@ -101,8 +99,8 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     saves_time = work_s + transfer_s < whole_s
     if not (workload.can_compress and saves_time):
         return Plan((), rounds)
-    # A fast owner does not send more just because the group waits for a slow owner: the slow
-    # owner's connection would have to receive that too.
+    # A fast owner does not send more just because all wait for a slow owner: the slow
+    # owner's line would have to receive that too.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
     return Plan(tuple(round(min(MAX_BITS, bits), 2) for bits in fitting), rounds)
 

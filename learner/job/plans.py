@@ -1,10 +1,7 @@
-"""Decides which jobs can have a *plan*, and what follows from it.
+"""Decides which jobs can have a plan, and what follows from it.
 
-On a slow network, gossipd can choose a plan (`learner.job.planning`): it compresses the messages,
-exchanges them less often, and lets training *overlap* with the exchange. A *turn* is the local
-steps between two exchanges, and its *span* is the number of rounds that these steps cover. If all
-*owners* (peers) exchange with each other, they keep one *joint model*, to which the compressed
-changes refer.
+`learner.job.planning` computes the plan. If all owners exchange with each other, they keep one
+joint model, which is the reference of the compressed changes.
 """
 
 from __future__ import annotations
@@ -109,7 +106,7 @@ def can_overlap(job: Job) -> bool:
 
 
 def overlap_share(job: Job) -> float:
-    """Return the share of a turn's steps that the job takes during an exchange."""
+    """Return the fraction of a turn's steps that the job takes during an exchange."""
     turn_steps = job.plan.rounds * job.training.local_steps
     return min(1.0, (job.plan.overlap or job.training.delay) / max(1, turn_steps))
 

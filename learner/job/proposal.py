@@ -1,9 +1,8 @@
-"""Builds and edits a *matching*: the settings that map the headings, codes and units of a data
-owner's table to the columns of a job.
+"""Builds and edits the matching of an owner's table to a job's columns.
 
 `gossipd data check` compares the table with the job, and makes a *proposal*. If the owner accepts
 it, the matching is stored in `data.matchings` under the job's name, and holds for that job alone. A
-matching is a dictionary of *parts*, in three groups:
+matching is a dictionary with these keys:
 - PARTS, each keyed by the job's column: `names` has the owner's heading, `values` the owner's words
   for the column's values, and `factors` the factor that converts the unit;
 - READING: `missing` and `date_numbers` as under [data] of gossipd.toml, and `notation` with

@@ -1,17 +1,8 @@
-"""Reads a job from TOML, JSON or a *table* (a dictionary), and checks it.
+"""Reads a job from TOML, JSON or a table (a dictionary), and checks it.
 
-A *posted* job is one that has been submitted to the network. A *base* is a pretrained encoder, and
-its *pin* is the hashes of its files. A *script* is a user's own training program. In all functions,
-`source` names the job in error messages.
-
-A `Problem` is one mistake: (source, key, what is wrong, hint). A SchemaError carries a list of
-them. An algorithm's *traits* are its properties (`learner.job.algorithms`). *Liars* are Byzantine
-peers.
-
-A job for a script may leave three things *open*, to be chosen after it is read: the algorithm, the
-length of the run, and the *plan*, which is the compression and the overlap of training with
-communication. Parsing gives every key a value, so a `Job` alone would not show what was open. This
-module records that in the job's fields `algorithm_keys`, `length_keys` and `leaves_plan`.
+A script's job may leave three things open: the algorithm, the run length, and the plan. Parsing
+gives every key a value, so this module records what was open in the job's fields `algorithm_keys`,
+`length_keys` and `leaves_plan`.
 
 Rules kept here:
 - a job from the network is checked as strictly as a file;
@@ -101,13 +92,11 @@ def job_from_table(
     `base_for` for that and for `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
-    # The job is complete if it has no base, or if the base is pinned already and is not a local
-    # folder.
     base_name = job.model.base
     pinned = job.model.pinned
     if not base_name or (pinned and not is_folder(base_name)):
         return job
-    # Otherwise find the base, write its name and pin into the table, and check the table again.
+    # Find the base, write its name and pin into the table, and check the table again.
     base = base_for(base_name, pinned, source, bases_dir or shelf)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
@@ -142,9 +131,8 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     written_training = table.get("training", {})
     table = with_defaults(table)
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    # Step 3: record what the user left open. `algorithm_keys` and `length_keys` have the keys that
-    # the user did write, or are None if nothing can be open. The plan can be open only if the
-    # algorithm's name is open too.
+    # Step 3: record what the user left open. The plan can be open only if the algorithm's name is
+    # too.
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
     length_keys = None
     if job.trains_script and not is_posted:
@@ -262,8 +250,8 @@ def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
 
 
 def _check_robust(job: Job, source: str) -> list[Problem]:
-    """Check that the rule against Byzantine peers fits the algorithm and the topology, and that its
-    aggregators are configured correctly.
+    """Check that the robust rule fits the algorithm and the topology, and that its aggregators are
+    configured correctly.
     """
     robust = job.robust
     algorithm = job.algorithm
@@ -333,13 +321,12 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     problems += check_intercepts(
         job.model, source, is_private=job.privacy.active, is_robust=job.robust.active
     )
-    # The base. If its pin is invalid, the remaining checks continue without the pin.
+    # If the base's pin is invalid, the remaining checks continue without the pin.
     if pin_problems := check_pin(job.model.base, job.model.pinned, source):
         problems += pin_problems
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise
     elif job.model.base:
         problems += check_use(as_table(job.model), as_table(job.data), source)
-    # The names of the model and of the data source.
     name = job.model.name
     if not (name in MODELS or name.startswith("torchvision:") or is_code_reference(name)):
         hint = f"known: {', '.join(MODELS)}, torchvision:NAME, package.module:factory"
@@ -359,7 +346,6 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
     if (name in ("values", "script")) != (job.data.source == "none"):
         hint = 'data.source = "none" goes with model.name = "values" or "script", and only these'
         problems.append(Problem(source, "data.source", "does not fit the model", hint))
-    # The checks of single features, most of which are in other modules.
     problems += check_code(job.model.name, job.model.code, job.model.attached, source)
     problems += check_wire(job, source)
     problems += check_fragments(job, source)

@@ -1,4 +1,4 @@
-"""The *reason codes* by which a peer tells the other peers why it does not train. No torch.
+"""The reason codes by which a peer tells the other peers why it does not train.
 
 A reason is sent as `CODE`, or as `CODE:COLUMN` with a column of the job. Several reasons are
 separated by `|`. The receiver looks up a fixed text for each code. So it never shows a text that

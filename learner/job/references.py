@@ -1,12 +1,10 @@
-"""Loads a user's code that a job names by a *reference*, `package.module:name`.
+"""Loads a user's code that a job names by a code reference, or whose source text is in the job.
 
 The code can be a model factory, a data source, an algorithm, an aggregation rule, an attack or a
-topology (docs/programming/algorithms.md). This module also loads code whose source text is in the
-job.
+topology (docs/programming/algorithms.md). The daemon calls topologies itself.
 
-Importing a module runs its code. So the daemon first checks that the peer's owner has allowed the
-reference; this module does not check that again. Free of torch, because the daemon calls topologies
-itself.
+Importing a module runs its code. So the daemon first checks that the owner has allowed the
+reference; this module does not check that again.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Computes the number of steps in a round and the batch size, for a job that sets
-`training.passes`: the number of epochs over the records of all sites (peers).
+"""Computes a round's steps and batch size from `training.passes`, the epochs over all records.
 
-All sites take the same number of steps with the same batch size, so that no site drifts further
+All peers take the same number of steps with the same batch size, so that none drifts further
 towards its own data than another. The constants were measured on tables of 150 to 75,000 rows
-(docs/measurements/speed.md). No torch.
+(docs/measurements/speed.md).
 """
 
 from __future__ import annotations
@@ -12,11 +11,11 @@ import math
 from dataclasses import dataclass
 from typing import Protocol
 
-# A batch is this fraction of an average site's records, but at most USUAL_BATCH. Beyond that size,
+# A batch is this fraction of an average peer's records, but at most USUAL_BATCH. Beyond that size,
 # more steps help more than larger batches.
 BATCH_SHARE = 1 / 50
 USUAL_BATCH = 256
-# Between two exchanges, a model drifts towards its site's records, and the neighbours wait for it.
+# Between two exchanges, a model drifts towards its peer's records, and the neighbours wait for it.
 # So the steps of a round are limited. With millions of records, the batch first grows up to
 # MAX_BATCH; after that, fewer passes are made than the job asks for.
 MAX_STEPS = 200
@@ -45,7 +44,7 @@ class Length:
 
 
 def round_length(training: Training, records: int, sites: int) -> Length:
-    """Compute a round's length for `sites` sites that have `records` training records together. The
+    """Compute a round's length for `sites` peers that have `records` training records together. The
     job's `local_steps` and `batch_size` are lower bounds. Without `passes`, they are used
     unchanged.
     """

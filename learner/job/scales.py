@@ -1,6 +1,6 @@
-"""Computes the common scale by which each numeric table column is standardized. No torch.
+"""Computes the common scale by which each numeric table column is standardized.
 
-Each data owner shares two *figures* for a column: its mean (the *typical* value) and its standard
+Each owner shares two figures for a column: its mean (the *typical* value) and its standard
 deviation (the *spread*). This module combines the figures of all owners.
 
 An exact mean before and after a new record would reveal that record. So each owner first rounds

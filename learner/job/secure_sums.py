@@ -1,17 +1,11 @@
-"""Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group. No torch.
+"""Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group.
 
-With secure aggregation, the members add up their model updates in a *masked sum*, so that no member
-sees another member's update. The *smallest group* (`training.min_peers`) is the fewest members
-whose updates may be in one sum. A *site* is one member with its data.
-
-In a masked sum, each member adds random numbers (*masks*) to its update, and the masks of all
-members cancel. The *wire format* (`gossip.wire`) is how the numbers are encoded. A *script* is a
-user's own training program. `source` names the job in messages.
+The *smallest group* (`training.min_peers`) is the fewest members whose updates may be in one sum.
 
 Rules kept here:
-- gossipd fills in the settings that a job leaves out: the graph when the job is read, and the wire
-  format and `training.min_peers` when it is submitted;
-- a setting that the job has is never changed. If it conflicts with a masked sum, the job is refused
+- gossipd fills in the settings that a job leaves out: the graph when the job is read, and
+  `gossip.wire` and `training.min_peers` when it is submitted;
+- a setting that the job has is never changed. If it conflicts with a secure sum, the job is refused
   with the reason and the line to change.
 """
 
@@ -32,9 +26,9 @@ MIN_MEMBERS = 3
 # Every member needs a link to every other member. Sixteen members behind one relay use 210 of the
 # relay's 256 connections.
 MAX_MEMBERS = 16
-# If a round draws this fraction of a site's records, training it again gives about the same update.
-# Sampling without replacement leaves (1 − fraction) of the variance of independent draws. The exact
-# value is a guess.
+# If a round draws this fraction of a member's records, training it again gives about the same
+# update. Sampling without replacement leaves (1 − fraction) of the variance of independent draws.
+# The exact value is a guess.
 MAX_DRAWN_FRACTION = 0.8
 # The wire formats that a masked sum supports.
 WIRES = ("fp32", "bf16", "auto")
@@ -114,8 +108,8 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
 
 
 def whole_rounds(job: Job, members: int) -> str:
-    """Name the setting that makes each round use all records of a site without noise. Return '' if
-    the job shows no such setting.
+    """Name the setting that makes each round use all of a member's records without noise. Return ''
+    if the job shows no such setting.
 
     Training such a round again gives about the same update. So two sums, with and without one
     member, would reveal that member's update.

@@ -1,21 +1,11 @@
-"""The *job*: the settings that say what a network of peers trains, and how.
+"""The settings of a job.
 
-A user writes a job as a TOML file. Each section of that file is a frozen dataclass, either here or
-in `learner.job.sections`. `learner.job.reading` parses and checks the file. This module does not
-import torch.
+Each section of the job's file is a frozen dataclass, either here or in `learner.job.sections`.
+`learner.schema` explains `setting` and `found`, which declare their fields. The docstrings of the
+sections, and the help texts, become docs/reference/job.md. W is the mixing matrix.
 
-All peers of a network have the same job. A joining peer receives it as canonical JSON, and checks
-it as strictly as a file. The settings of a single peer, such as the path of its data or its part of
-a shared data set, are not in the job but in that peer's configuration.
-
-`setting(default, help, …)` declares a key of the file (`learner.schema`). Its `since` is the first
-protocol version that knows the key, and `continues` says that changing it does not start the
-training anew. A `found` field is filled in by the program, and not by the user.
-
-To *mix* is to average a model with those of the neighbours, by the weights of the mixing matrix W.
-*Liars* are Byzantine peers. A *script* is a user's own training program, and code *from outside* is
-a user's own class or function. A *base* is a pretrained encoder, and a *head* is trained on top of
-it. A *posted* job is one that has been submitted to the network.
+A joining peer receives the job as canonical JSON. The settings of a single peer, such as the path
+of its data or its part, are not in the job but in that peer's configuration.
 """
 
 from __future__ import annotations
@@ -79,9 +69,9 @@ RULES = (
     "mean", "nna", "monna", "clipped-gossip", "clipped-sum", "remove-then-clip", "ios", "balance",
     "median", "trimmed-mean", "byzfl",
 )  # fmt: skip
-# Graphs in which a peer has too few neighbours per round to detect liars.
+# Graphs in which a peer has too few neighbours per round to detect Byzantine ones.
 FEW_A_ROUND = ("one-peer-exponential", "base-k", "random-matching")
-# The part of a model's values that `gossip.wire = "sparse"` sends per round.
+# The fraction of a model's values that `gossip.wire = "sparse"` sends per round.
 SPARSE_FRACTION = 0.1
 # The default learning rate of a base as a fraction of the head's, by what is trained of the base. A
 # new head needs steps that would ruin pretrained weights. These are guesses, tried in short runs.
@@ -273,7 +263,7 @@ class Gossip:
 
     @property
     def sent_fraction(self) -> float:
-        """The part of a model's values that is sent per round, if changes are."""
+        """The fraction of a model's values that is sent per round, if changes are."""
         return SPARSE_FRACTION if self.wire == "sparse" else self.fraction
 
     @property
@@ -347,7 +337,7 @@ class Job:
     # The keys that the file of a job for scripts has in [algorithm] (`learner.job.defaults`). None
     # for other jobs, and for a posted job or its copy, which has all of them.
     algorithm_keys: tuple[str, ...] | None = found(None)
-    # Whether that file leaves the exchange to gossipd as well.
+    # Whether that file leaves the plan to gossipd as well.
     leaves_plan: bool = found(False)
     # Whether that file names gossip.topology or gossip.degree, although with their default values.
     names_graph: bool = found(False)
@@ -386,9 +376,9 @@ class Job:
 
     @property
     def can_merge(self) -> bool:
-        """Whether the peers can *merge*: average their models after the last round, so that all
-        have the same one (`learner.job.merging`). One-way edges cannot carry the result back. Async
-        peers end at different times, and wait for each other only if the job asks for a merge.
+        """Whether the peers can merge (`learner.job.merging`). One-way edges cannot carry the
+        result back. Async peers end at different times, and wait for each other only if the job
+        asks for a merge.
         """
         has_common_end = self.training.mode == "sync" or self.training.merge == "end"
         return has_common_end and not any("->" in edge for edge in self.gossip.edges)
@@ -407,9 +397,9 @@ class Job:
     def peers_needed(self) -> int:
         """The number of peers below which training pauses.
 
-        With a robust rule against b liars, a peer needs b + 1 others, so that at least one of them
-        is honest. A peer that trained alone meanwhile would move too far from the others. With
-        secure aggregation, this is the fewest peers whose updates may be in one sum.
+        With a robust rule against b Byzantine peers, a peer needs b + 1 others, so that at least
+        one of them is honest. A peer that trained alone meanwhile would move too far from the
+        others. With secure aggregation, this is the fewest peers whose updates may be in one sum.
         """
         least = self.robust.liars + 2 if self.robust.liars and self.robust.active else 1
         if self.privacy.secure_aggregation:
@@ -514,7 +504,7 @@ class Job:
 
     @property
     def base(self) -> Base | None:
-        """The pretrained base, once it is pinned, as it is in every job that a peer runs."""
+        """The base, once it is pinned, as it is in every job that a peer runs."""
         return Base.read(self.model.pinned) if self.model.pinned else None
 
     @property

@@ -1,16 +1,14 @@
-"""Weights the peers by their numbers of training records, so that each record counts the same
-(`algorithm.weighting = "samples"`). No torch.
+"""Weights the peers so that each record counts the same (`algorithm.weighting = "samples"`).
 
-A *site* is one peer with its data, and its *size* is its number of training records. Its *partners*
-are the neighbours with which it averages models. This module also decides how exactly a site
+A peer's *size* is its number of training records. This module also decides how exactly a peer
 reports its size, and how far the others believe that claim.
 
 Theory of operation. Peer i has n_i records, and v_i is the sum over i and its partners. Peer i
 gives j's model the weight W_ij = n_j / max(v_i, v_j). These are the Metropolis–Hastings weights for
 the distribution n. Since n_i W_ij = n_j W_ji, every exchange preserves the weighted sum Σ n_i x_i
 of the models, even if other exchanges fail. With equal sizes, these are the Metropolis weights; on
-a complete graph, they are FedAvg's weights. If the graph has its own weights w, then W_ij = w_ij
-n_j / max(v_i, v_j) with v_i = Σ_k w_ik n_k.
+a complete graph, they are FedAvg's weights. If the graph has its own weights w, then
+W_ij = w_ij n_j / max(v_i, v_j) with v_i = Σ_k w_ik n_k.
 """
 
 from __future__ import annotations
@@ -27,8 +25,8 @@ if TYPE_CHECKING:
 
 Peer = TypeVar("Peer", bound=Hashable)
 
-MAX_RECORDS = 2**40  # for one site; a larger claim is not believed
-# With a robust rule, no site counts more than this many times the median size. This holds even if
+MAX_RECORDS = 2**40  # for one peer; a larger claim is not believed
+# With a robust rule, no peer counts more than this many times the median size. This holds even if
 # the network has more Byzantine peers than `robust.liars`, as long as they are fewer than half.
 MAX_MEDIANS = 4
 
@@ -41,19 +39,19 @@ def weighs_records(job: Job) -> bool:
 
 
 def are_announced(job: Job) -> bool:
-    """Whether each site tells all members how many training records it has. That also tells how
-    many sites train."""
+    """Whether each peer tells all members how many training records it has. That also tells how
+    many peers train."""
     optimizer = job.optimizer
-    # These three settings depend on the number of all records or of all sites. A user's own
-    # training script does not use them. A private job keeps its sizes secret in any case.
+    # These three settings depend on the number of all records or of all peers. A script does not
+    # use them. A private job keeps its sizes secret in any case.
     is_needed = bool(optimizer.penalty or job.training.passes) or optimizer.scaling != "none"
     follows_total = is_needed and not job.trains_script
     return (weighs_records(job) or follows_total) and not job.privacy.active
 
 
 def are_recorded_exactly(job: Job) -> bool:
-    """Whether the report that a site signs about a run has its exact numbers of records. Otherwise
-    they are rounded with `about`.
+    """Whether a peer's statement about a run has its exact numbers of records. Otherwise they are
+    rounded with `about`.
     """
     return weighs_records(job) or bool(job.study.sites)
 
@@ -64,16 +62,16 @@ def about(records: int) -> int:
 
 
 def announced(job: Job, records: int) -> int:
-    """Return the size that a site announces. It is exact only if the weights need it."""
+    """Return the size that a peer announces. It is exact only if the weights need it."""
     return max(1, min(MAX_RECORDS, records if weighs_records(job) else about(records)))
 
 
 def counted(job: Job, claims: Mapping[Peer, int]) -> dict[Peer, int]:
-    """Return the size that counts for each site, from the sizes that the sites claim.
+    """Return the size that counts for each peer, from the sizes that the peers claim.
 
     With a robust rule against b Byzantine peers, the b largest claims are cut to the next largest
-    claim, so such a peer counts no more than an honest site. With scaffold, a training script that
-    passes no `samples` claims 1; it counts as the median of the other sites.
+    claim, so such a peer counts no more than an honest one. With scaffold, a script that passes no
+    `samples` claims 1; it counts as the median of the other peers.
     """
     if job.trains_script and job.algorithm.name == SCAFFOLD:
         known = [claim for claim in claims.values() if claim > 1] or [1]
@@ -121,10 +119,9 @@ def weights_by_records(
 def weights_by_masses(
     own: float, masses: Mapping[Peer, float], row: Mapping[Peer, float]
 ) -> tuple[dict[Peer, float], float]:
-    """Compute one step of the final averaging (the *merge*): return a peer's weights, and its new
-    mass.
+    """Compute one exchange of the merge: return a peer's weights, and its new mass.
 
-    Each peer begins with its size as its *mass*. As in push-sum, the graph's weights `row` average
+    Each peer begins with its size as its mass. As in push-sum, the graph's weights `row` average
     both the masses, and the models times their masses. So a graph that gives all peers the exact
     mean also gives them the exact weighted mean.
     """

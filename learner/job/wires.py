@@ -1,10 +1,7 @@
-"""Chooses the *wire format*, the encoding of the models that peers send, for a job with
-`gossip.wire = "auto"`. No torch.
+"""Chooses the wire format, the encoding of sent models, for a job with `gossip.wire = "auto"`.
 
-A *line* is a peer's internet connection. fp32 sends exact values, int8 rounds them to 8 bits, and
-sparse sends only the largest changes.
-
-The first row that fits counts:
+fp32 sends exact values, int8 rounds them to 8 bits, and sparse sends only the largest changes. The
+first row that fits counts:
 
 | a whole model takes, over the slowest line | and | wire |
 |---|---|---|

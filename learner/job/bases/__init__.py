@@ -1,4 +1,5 @@
-"""The *base* of a job: the pretrained encoder in `model.base`. `gossipd.bases` has its files.
+"""A job's base (`model.base`) and its pin (`model.pinned`). `gossipd.bases` handles its files.
 
-The base's *pin* (`model.pinned`) has the hashes of these files, so that all peers use the same.
+Start reading at `pinning`. `model.base` is a name on the Hugging Face Hub (the *hub*), or a local
+folder. An argument called `written` is that value as the user wrote it.
 """

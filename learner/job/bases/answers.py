@@ -1,9 +1,6 @@
-"""Pins or downloads a *base*, a pretrained encoder. To *pin* a base is to record the hashes of its
-files in the job.
+"""Pins or downloads a base, in a child process (`learner.programs`).
 
-These functions run in a child process (`learner.programs`), so that the daemon and the command line
-need to import neither torch nor the Hugging Face client. Each takes its arguments as a `question`
-(`learner.questions`).
+So the daemon and the command line import neither torch nor the Hugging Face client.
 """
 
 from __future__ import annotations

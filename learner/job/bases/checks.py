@@ -1,14 +1,4 @@
-"""Checks a job's settings for a *base*, a pretrained encoder (`model.base`), as far as that is
-possible without the base's files.
-
-The *pin* (`model.pinned`) has the base's name and the hashes of its files. The *head* is the small
-network that is trained on the base's features. In all functions, `source` names the job in error
-messages, and `written` is the value of `model.base`.
-
-The *hub* is the Hugging Face Hub. `model.trained` says what is trained: only the head, also
-*adapters* (LoRA) in the base, or all weights. `data.preparation` is the version of the
-preprocessing, and WHOLE is version 4. A *script* is a user's own training program.
-"""
+"""Checks a job's settings for a base, as far as that is possible without the base's files."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Chooses the cache folder for the features that a pretrained model computes, and deletes unused
-cache folders.
+"""Chooses the cache folder for the features that a base computes, and deletes unused ones.
 
-A *base* is a pretrained encoder. If it is frozen, its outputs (the *features*) are computed once
-for each record and cached. The cache folders are in the directory `features/`, next to the
-directory of bases. Normally, all jobs with the same base share one cache folder.
+A frozen base's features are computed once for each record. The cache folders are in the directory
+`features/`, next to the directory of bases. Normally, all jobs with the same base share one.
 
 A job can also bring its own model code, which is not trusted. In a shared folder, that code could
 read or forge the features of other data. So such a job gets a separate folder for each combination

@@ -1,8 +1,4 @@
-"""*Pins* the pretrained model (the *base*) that a job file names: records the hashes of the base's
-files in the job, so that all peers use the same files. `learner.job.reading` calls this module.
-
-A *table* is a job as parsed TOML. `model.base` is a name on the Hugging Face hub, or a local
-folder.
+"""Pins the base that a job file names, so that all peers use the same files.
 
 Rules kept here:
 - a job that has a pin keeps it. If the folder has other files by now, that is an error;

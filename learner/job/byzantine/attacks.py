@@ -1,8 +1,8 @@
-"""Parses and checks the attack that a simulated Byzantine peer runs, to test robust averaging.
+"""Parses and checks the attack that a simulated Byzantine peer runs, to test robust rules.
 
 An attack is written as NAME or NAME:key=value,key=value. The attacks from the library ByzFL have
-ByzFL's names, parameters and defaults. NAME may also be `package.module:name`, a user's own attack
-(`learner.attacks.outside`). No torch.
+ByzFL's names, parameters and defaults. NAME may also be a code reference
+(`learner.attacks.outside`).
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Computes how many Byzantine neighbours a robust averaging rule tolerates.
-
-A Byzantine peer may send anything; the settings call such peers `liars`. The *degree* is a peer's
-number of neighbours. Free of torch, so that the daemon can import this module.
-"""
+"""Computes how many Byzantine neighbours (`robust.liars`) a robust rule tolerates."""
 
 from __future__ import annotations
 
@@ -10,12 +6,12 @@ MAX_DEGREE = 64  # the maximum of gossip.degree
 
 
 def tolerated(degree: int) -> int:
-    """The maximum number of liars recommended for `degree` neighbours: less than a third.
+    """The most Byzantine peers that are recommended among `degree` neighbours: less than a third.
 
-    A peer with b liars among its neighbours then has at least 2b + 1 honest ones. Every rule needs
-    at least b + 1, and on sparse graphs every rule fails if half of the neighbours lie (Gaucher,
+    A peer with b Byzantine neighbours then has at least 2b + 1 honest ones. Every rule needs at
+    least b + 1, and on sparse graphs every rule fails if half of the neighbours lie (Gaucher,
     Dieuleveut & Hendrikx, ICML 2025). Just below half, the honest peers still reach consensus, but
-    on a model biased by the liars.
+    on a biased model.
     """
     return max(0, (degree - 1) // 3)
 

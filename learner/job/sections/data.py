@@ -1,11 +1,4 @@
-"""The sections `data` and `partition` of a job. `data` says which data set is used and how it is
-read. `partition` says how a data set that all peers have is divided into *parts*, one for each
-peer.
-
-Each `setting` has a default and a help text. `since` is the protocol version that added it, and
-`values_since` has the versions that added single values. A new job that differs from the previous
-one only in settings with `continues` goes on with that job's training.
-"""
+"""The sections [data] and [partition] of a job: the data set, and how it is split into parts."""
 
 from __future__ import annotations
 

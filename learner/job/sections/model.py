@@ -1,12 +1,4 @@
-"""The section `model` of a job: which network is trained, and which of its weights.
-
-A *base* is a pretrained encoder, and its *pin* is the hashes of its files. The *head* is the layers
-that compute the outputs, and the *body* is the rest. *Personal* layers are trained but never sent
-to other peers.
-
-Each `setting` has a default and a help text. `since` is the protocol version that added it, and
-`values_since` has the versions that added single values.
-"""
+"""The section [model] of a job: which network is trained, and which of its weights."""
 
 from __future__ import annotations
 

@@ -1,10 +1,4 @@
-"""The section `plan` of a job: how messages are compressed, and overlapped with training, on a slow
-network. `learner.job.planning` computes a plan where the job leaves that to gossipd.
-
-Each `setting` has a default and a help text. `since` is the protocol version that added it. A new
-job that differs from the previous one only in settings with `continues` goes on with that job's
-training.
-"""
+"""The section [plan] of a job: a fixed plan, or one that `learner.job.planning` computes."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""The section [statistics] of a job: tables for a study's paper (docs/studies/statistics.md).
-
-A *study* is a job among named data owners, its *sites*. Its statistics are computed from *totals*:
-exact sums over all sites. *Table 1* describes the patients, by outcome or by treatment arm.
-"""
+"""The section [statistics] of a job: tables for a study's paper (docs/studies/statistics.md)."""
 
 from __future__ import annotations
 

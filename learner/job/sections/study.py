@@ -1,9 +1,4 @@
-"""The section [study] of a job: what is asked, by whom, and of which sites
-(docs/studies/studies.md).
-
-A *study* is a job that names its data owners, such as hospitals. Each owner is a *site*, and the
-list of sites is the *roster*. In a *closed* study, only these sites train and get results.
-"""
+"""The section [study] of a job: what is asked, and of which sites (docs/studies/studies.md)."""
 
 from __future__ import annotations
 

@@ -1,11 +1,4 @@
-"""The sections `training` and `privacy` of a job. `training` sets the *rounds*: in each round, a
-peer takes local steps, and then averages its model with its neighbours' models. `privacy` sets what
-the models that are sent may reveal.
-
-Each `setting` has a default and a help text. `since` is the protocol version that added it. A new
-job that differs from the previous one only in settings with `continues` goes on with that job's
-training.
-"""
+"""The sections [training] and [privacy] of a job: its rounds, and what sent models may reveal."""
 
 from __future__ import annotations
 
