@@ -1,8 +1,7 @@
 """A model's predictions for a batch of records, which the learner passes to `gossipctl predict`.
 
-The *learner* is the process that runs the model, and a *record* is one example, such as a table's
-row. In a file, each batch is one line of JSON. Its numbers are float64 in base64, which is many
-times faster to write and read than decimal digits.
+In a file, each batch is one line of JSON. Its numbers are float64 in base64, which is many times
+faster to write and read than decimal digits.
 """
 
 from __future__ import annotations

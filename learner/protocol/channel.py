@@ -1,12 +1,12 @@
-"""Reads and writes frames on the private socket between the daemon and its learner process.
+"""Reads and writes frames on the private socket between the daemon and its learner.
 
-A *frame* carries one message and its binary payload. It has four sections:
+A frame has four sections:
 - a prefix with the lengths of the next three sections;
 - the small parts of the payload, as raw bytes;
 - the message (the *header*), in msgpack;
-- the *notes*, in msgpack, which say where in shared memory the large parts are (`loans`).
+- the `Notes`, in msgpack, which say where in shared memory the large parts are (`loans`).
 
-The descriptors of the shared memory come with the prefix; on Windows, the notes have *handles* in
+The descriptors of the shared memory come with the prefix; on Windows, the notes have handles in
 their place. So no byte of a model passes through the daemon's event loop. This module has the
 framing and the learner's blocking I/O; the daemon reads and writes the same frames with Trio.
 """

@@ -1,8 +1,6 @@
 """The JSON messages between `gossipd local --compare` and the laboratory's process.
 
-The command trains one script in several *ways*, such as each data owner alone or with all data
-pooled, and compares the results. The *laboratory* does the training: it simulates all owners on one
-machine. It gets one Request, and replies with Progress and Result messages.
+The laboratory gets one Request, and replies with Progress and Result messages.
 """
 
 from __future__ import annotations
@@ -58,8 +56,7 @@ class Result:
     local_steps: int = 0  # the optimizer steps between two exchanges of models
     steps: list[int] = field(default_factory=list)  # the steps that each owner took
     bytes_sent: int = 0  # by the owner that sent most
-    # The job's [plan] section: how messages are compressed, and overlapped with training.
-    plan: dict[str, Any] = field(default_factory=dict)
+    plan: dict[str, Any] = field(default_factory=dict)  # the job's section [plan]
     step_s: float = 0.0  # the duration of one step
     estimated_s: float | None = None  # the run's duration with the request's uplink
     curve: list[tuple[int, dict[str, float]]] = field(default_factory=list)  # (steps, metrics)

@@ -1,11 +1,6 @@
 """The first command that the daemon sends to a new learner, and the reply to it.
 
-The *learner* is the process that trains. Configure makes it load the job, the data and the model.
-Configured reports what it has loaded. Peers compare several digests in that reply, to check that
-their models and inputs fit together.
-
-A *run* is one training of a job. A job is trained either by the built-in trainer or by the owner's
-own training *script*, which attaches to the learner through a socket.
+Peers compare several digests in that reply, to check that their models and inputs fit together.
 """
 
 from __future__ import annotations
@@ -27,7 +22,7 @@ class Configure:
     job: str  # the job's canonical JSON
     source: str  # this peer's data source, or '' for the job's
     data_dir: str  # where torchvision finds or stores data sets
-    part: int  # which part of the partitioned data set this peer trains on, from 0
+    part: int  # the part that this peer trains on, from 0
     checkpoint_dir: str  # is created if it does not exist
     resume: bool
     threads: int  # for torch; 0 means all cores
@@ -45,7 +40,7 @@ class Configure:
     own: dict[str, Any] = field(default_factory=dict)
     # A metric in an exported model must rest on at least this many records (share.least_records).
     least_records: int = 0
-    bases: str = ""  # the directory of pretrained models
+    bases: str = ""  # the folder of bases
     # This peer's site in a study, if the site has its own intercept or baseline hazard.
     site: str = ""
 
@@ -61,7 +56,7 @@ class Configured:
     dimension: int  # the length of a model as a flat vector
     values: int  # the length of a round's message
     message_bytes: int  # the size of that message as it is sent
-    exchanged: tuple[str, ...]  # the names of that message's parts, for display
+    exchanged: tuple[str, ...]  # the names of that message's fields, for display
     keeps_sum: bool  # whether the algorithm has state whose sum over all peers must stay constant
     round: int  # the completed rounds of this run
     samples: int  # the number of training records
@@ -72,16 +67,15 @@ class Configured:
     device_warning: OwnerMessage = NO_MESSAGE  # set if the CPU trains in place of a GPU
     facts: str = ""  # a digest of what the inputs mean, where the job does not define that
     notes: tuple[str, ...] = ()  # remarks about the data, for the owner
-    merge_bytes: int = 0  # the size of a message in the final averaging, after the last round
+    merge_bytes: int = 0  # the size of a message in the merge
     # With gossip.wire sparse: a digest of the initial model. The neighbours' copies of this peer's
     # model begin with these weights.
     start: str = ""
-    fragment_values: int = 0  # the length of a part that joining peers fetch (`Snapshot.fragment`)
-    # Whether another version of the input preprocessing (the *preparation*) would give other
-    # inputs.
+    fragment_values: int = 0  # the length of a fragment that joining peers fetch (`Snapshot`)
+    # Whether another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
     fingerprint: str = ""  # a digest of this peer's records and their split; it is never sent
-    test_groups: int = 0  # the number of held-out groups (such as patients), or else of records
+    test_groups: int = 0  # the number of held-out groups of records, or else of records
     data_since: int = 0  # the round after which the data last changed in this run, or 0
     data_changed: str = ""  # describes that change for the owner, or is ''
     frozen: str = ""  # the digest of the frozen weights (`gossipd.script.model.frozen`)

@@ -1,8 +1,7 @@
-"""Commands that the daemon sends to its learner process after the last round, and their replies.
+"""Commands that follow the last round, and their replies.
 
-Finish lets the algorithm do its final work. Then comes the *merge*: peers average their models with
-their neighbours' in several steps, until all have the same model. In each step, OfferMerge fetches
-the model to send, and Merge applies the models that were received.
+Finish lets the algorithm do its final work. Then comes the merge, in several steps. In each step,
+OfferMerge fetches the model to send, and Merge applies the models that were received.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
-"""Commands by which the daemon lets its learner process use the held-out records, and the replies.
+"""Commands that use the held-out records, and their replies.
 
-Evaluate measures the model. Judge measures whether a neighbour's messages help or harm the model.
-
-A *figure* is a metric. The *constant answer* is a baseline that ignores the inputs: it predicts the
-class frequencies, or the mean. A *group* is the records of one person, which are not independent. A
-*script* is the owner's own training program, which may report its own metrics.
+Evaluate measures the model. Judge measures whether a neighbour's messages help or harm it.
 """
 
 from __future__ import annotations
@@ -36,7 +32,7 @@ class Scores:
     main: str  # the name of the metric that matters most
     event: str = ""  # the positive class, to which sensitivity refers
     unit: str = ""  # the unit of the predicted column
-    groups: int = 0  # the number of groups; a record without a group counts as one
+    groups: int = 0  # the number of groups of records; a record without a group counts as one
     # The metrics on all held-out records. The key `records` has their number.
     all: dict[str, float] = field(default_factory=dict)
     constant: dict[str, float] = field(default_factory=dict)  # the constant answer's metrics
@@ -77,7 +73,7 @@ class Evaluated:
             object.__setattr__(self, "scores", Scores(**decoded))
 
 
-# The effect of a neighbour's message on this peer's loss on held-out samples.
+# The effect of a neighbour's message on this peer's loss on held-out records.
 HELPS = "helps"
 OTHER_CLASSES = "other classes"  # the loss is higher, but only in some classes
 HARMS = "harms"  # the loss is higher, and lower in no class

@@ -1,16 +1,13 @@
-"""Passes large payloads between the daemon and its learner process in shared memory. No I/O.
+"""Passes large payloads between the daemon and its learner in shared memory. No I/O.
 
-`learner.protocol.channel` calls this module for each *frame*, one message on the socket. A frame's
-payload consists of *parts*, which are byte buffers. A *segment* is a block of shared memory with a
-file descriptor, and a *pool* reuses segments (`shared_memory`). A part travels in one of three
-ways:
+Each part of a frame's payload travels by one of three *routes*:
 - a small part is copied into the frame;
 - a pool's segment is *lent*: the other process reads it, and keeps it mapped for the next loan;
 - any other part is copied to a new segment, which is *given* to the other process for good.
 
 An example of a loan: the first frame with segment 7 says FIRST_LENT and brings its descriptor. The
 receiver maps and reads the segment, and a later frame of the receiver has 7 in `returned`. The next
-loan of that segment says only LENT. In the code, a part's *place* is the way in which it travels.
+loan of that segment says only LENT.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower

@@ -1,9 +1,9 @@
-"""Derives the random masks of secure aggregation, with which members hide the values that they sum.
+"""Derives the random masks of secure aggregation, without numpy.
 
 Each pair of members agrees on a secret by X25519, and derives a stream of random bytes from it:
-their *mask*. One of the two adds the mask to its values, and the other subtracts it. So all masks
-cancel in the sum over all members. This serves for model updates (`learner.sums`) and for
-statistics over all members (`gossipd_study.totals`). The module does not import numpy.
+their mask. One of the two adds the mask to its values, and the other subtracts it. So all masks
+cancel in the sum over all members. This serves for updates (`learner.sums`) and for a study's
+totals (`gossipd_study.totals`).
 """
 
 from __future__ import annotations

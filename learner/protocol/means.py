@@ -1,19 +1,12 @@
-"""The commands by which the daemon lets a learner process average tensors over a group of peers.
+"""Commands that average any tensors over a sum group, for the API's `average`. They need no model.
 
-They serve the feature `average`, which averages any tensors and needs no model. This module does
-not import torch.
-
-The method is a reduce-scatter followed by an all-gather. In a group of n members, each member cuts
-its values into n *shares*. Member j averages the j-th share of all members. The result is its
-*slice*, and the n slices together are the mean. With secure aggregation, members first add random
-*masks* that cancel in the sum. The commands come in this order: CheckValues, MaskValues (only with
-masks), ReduceShares, OpenMean.
+The method is a reduce-scatter of shares, followed by an all-gather of slices. The commands come in
+this order: CheckValues, MaskValues (only with secure aggregation), ReduceShares, OpenMean. Each is
+answered by MeanStepDone. The learner keeps nothing between them, so several averages can use one
+process.
 
 The *values* are the caller's tensors concatenated, widest type first, and then PADDING_BYTES zeros.
 So a cut at a multiple of 8 bytes divides no number, and unmasked shares are views of the values.
-
-The learner keeps nothing between these commands, so several averages can use one process. Each
-command is answered by MeanStepDone.
 """
 
 from __future__ import annotations
@@ -45,6 +38,7 @@ MAX_INTEGER = 2**53  # float64 has all integers up to this one
 EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
 # The layout of the values: (type, number of items) for each stretch of one type, in order.
+# (("F32", 3), ("I64", 1)) means three floats and then one integer.
 Runs = tuple[tuple[str, int], ...]
 
 

@@ -1,11 +1,12 @@
-"""The messages between the daemon and its learner process.
+"""The messages between the daemon and its learner.
 
 The daemon sends one command at a time, and the learner sends exactly one reply. During long work
 the learner first replies with Working. The daemon can then send commands in LOOKS, and continues
 the work with GoOn; the reply to GoOn is the next Working or the result.
+
 Every message can have a payload of raw little-endian float32 bytes. Both processes run the same
 version on one machine and the socketpair is private, so the decoder only detects programming
-errors. No torch, no Trio.
+errors. No Trio.
 
 Each subject has a module with its commands and their replies. This module has what all of them
 share (Working, GoOn and Failed), the unions and the codec. It also offers the messages of the
@@ -160,7 +161,7 @@ __all__ = [
 class Working:
     """A progress report during long work. The learner then waits for GoOn.
 
-    Before Configured, the learner may be computing the features of records with a pretrained model.
+    Before Configured, the learner may be computing the features of records with a base.
     Then `done` and `steps` count records, and `left_s` estimates the remaining seconds.
     """
 

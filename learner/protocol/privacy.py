@@ -1,10 +1,7 @@
-"""Commands about privacy that the daemon sends to its learner process, and the replies to them.
+"""Commands about privacy, and their replies.
 
-ScheduleNoise and CountPrivacy serve a *private job*, which trains with differential privacy
-(DP-SGD). There, *noise* is the noise multiplier: a standard deviation relative to the clipping
-norm. *Rate* is the sampling rate: the probability that a record is in a step's batch.
-
-Attack measures what the model leaks, by a membership inference attack.
+ScheduleNoise and CountPrivacy serve a private job (DP-SGD). There, `noise` is the noise multiplier,
+and `rate` is the sampling rate. Attack measures what the model leaks.
 """
 
 from __future__ import annotations
@@ -59,8 +56,8 @@ class PrivacyCounted:
 class Attack:
     """Run a membership inference attack on this peer's own model. Answered by Attacked.
 
-    The daemon sends this command twice in a round, because the attack compares two models: the
-    model that the peer sends, and the model after averaging with the neighbours (*mixing*).
+    The daemon sends this command twice in a round, because the attack compares two models: the one
+    that the peer sends, and the mixed one.
     """
 
     is_mixed: bool = False  # false before the mixing, true after it

@@ -1,17 +1,15 @@
 """The messages that compare a site's current records with the records behind its earlier totals.
 
-A *site* is a data owner in a study, such as a hospital. A *total* is a sum over records from which
-the study's statistics are computed. If two totals differ by only a few records, their difference
-reveals those records. So before the daemon shares a new total, it asks its learner process for this
-comparison.
+If two totals differ by only a few records, their difference reveals those records. So before the
+daemon shares a new total, it asks its learner for this comparison.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-# Table 1, which describes the patients, has sums and sums of squares. From these two equations, the
-# values of up to two records can be solved.
+# Table 1 has sums and sums of squares. From these two equations, the values of up to two records
+# can be solved.
 MAX_SOLVABLE = 2
 
 
@@ -61,7 +59,7 @@ class CompareRecords:
     """
 
     sizes_bytes: tuple[tuple[int, ...], ...]  # the sizes of those files, for each state
-    least_records: int  # the fewest records on which the owner lets a shared number rest
+    least_records: int  # the threshold for small cells
 
 
 @dataclass(frozen=True, slots=True)

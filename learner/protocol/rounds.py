@@ -1,18 +1,10 @@
-"""The commands that the daemon sends to its learner process in a round, and the replies to them.
+"""The commands of a round, and their replies.
 
-In a round, RunLocal takes the local training steps and returns this peer's *message*, usually its
-model. The daemon exchanges messages with the neighbours. Mix then replaces the model by a weighted
-average (*mixing*). `values` is the length of a message, and a *payload* is the raw bytes that
-travel beside a command's fields.
+RunLocal takes the local steps and returns this peer's message, usually its model. The daemon
+exchanges messages with the partners, and then sends Mix.
 
-Further terms:
-- a *script* is the owner's own training program, which can take the steps in place of the learner;
-- the *guard* discards steps that would wreck the model;
-- a *plan* adapts a script's exchanges to a slow network. It compresses messages, merges several
-  rounds into one exchange (the *span*), and lets the script train during the exchange (*overlap*);
-- a compressed message has only *changes*. They refer either to a *base*, which follows from the
-  *joint model* that all peers have in common, or to a *copy* of the sender's model that the
-  receiver keeps.
+The reference of compressed changes either follows from the joint model, or is a *copy* of the
+sender's model that the receiver keeps.
 """
 
 from __future__ import annotations
@@ -37,11 +29,11 @@ class RunLocal:
     restart: bool = False  # whether the set of participating peers has changed since the last round
     lie_to: tuple[str, ...] = ()  # the neighbours for which an attacker forges messages
     rests: bool = False  # whether to take no optimizer step
-    # The training records of all `sites`. Both are 0 if the sites do not share their numbers
-    # (`learner.job.sizes`).
+    # The training records of all peers, and their number. Both are 0 if they do not share their
+    # numbers (`learner.job.sizes`).
     records: int = 0
     sites: int = 0
-    # With training.round_s, peers take different numbers of steps, and each scales its change as if
+    # With training.round_s, peers take different numbers of steps, and each scales its update as if
     # it had taken this number. 0 if the number is not known.
     effective_steps: int = 0
     # The turn ends with `round`. If it is planned, LocalDone has no payload, and Encode follows.
@@ -66,7 +58,7 @@ class LocalDone:
     figures: dict[str, float] = field(default_factory=dict)
     ended: bool = False  # whether the script trains no further, so that later rounds only mix
     samples: int = 0  # a script's current number of training records; 0 for other trainers
-    # With training.round_s: the number of steps that the change is scaled to.
+    # With training.round_s: the number of steps that the update is scaled to.
     effective_steps: int = 0
     scale: float = 1.0  # the factor of that scaling
     outlier: OwnerMessage = NO_MESSAGE  # a warning of `training.guard`, for the owner
@@ -74,9 +66,7 @@ class LocalDone:
     steps_s: float = 0.0  # a script's seconds in all steps
     step_s: float = 0.0  # a script's seconds in a typical step
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
-    reference_digest: str = (
-        ""  # the digest of the base of the next changes; '' without a joint model
-    )
+    reference_digest: str = ""  # for the next changes; '' without a joint model
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
     scaling: Scaling = field(default_factory=Scaling)  # for the partners
@@ -128,7 +118,7 @@ class Encode:
 class Encoded:
     """The reply to Encode. Payload: the message."""
 
-    form: Form  # a whole one if the learner lacks the weights to which the changes would refer
+    form: Form  # a whole one if the learner lacks the reference for changes
     seconds: float
 
 
@@ -167,9 +157,7 @@ class Mix:
     own: Contribution
     others: tuple[Contribution, ...]
     copies: tuple[str, ...] = ()  # with gossip.wire topk: other neighbours whose copies stay kept
-    # True if the round is complete. False if this peer is cut off from the others, and will do the
-    # round's work again.
-    counts: bool = True
+    counts: bool = True  # false if this peer is cut off, and will do the round's work again
     is_alone: bool = False  # true if others have trained the run, but none is mixed in
     judged: str = ""  # the sender whose message a following Judge is about; '' for none
     scaling: Scaling = field(default_factory=Scaling)  # as the partners have agreed
@@ -224,9 +212,7 @@ class Mixed:
     # that work coordinate by coordinate.
     weights: Mapping[str, float] | None
     rejected: tuple[str, ...]  # the senders of invalid messages, as with NaN or infinity
-    reference_digest: str = (
-        ""  # the digest of the base of the next changes; '' without a joint model
-    )
+    reference_digest: str = ""  # for the next changes; '' without a joint model
     # The names of the kept copies, by sender.
     copy_names: dict[str, str] = field(default_factory=dict)
 

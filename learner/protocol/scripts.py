@@ -1,8 +1,4 @@
-"""Commands that the daemon sends to its learner process about a training script, and the replies.
-
-A *training script* is the owner's own PyTorch program. It *attaches* (connects) to the learner, and
-takes the local steps in place of the built-in trainer.
-"""
+"""Commands about a training script, and their replies."""
 
 from __future__ import annotations
 
@@ -17,7 +13,7 @@ class AwaitScript:
 
 @dataclass(frozen=True, slots=True)
 class ScriptAttached:
-    """A script with this number of training samples is attached."""
+    """A script with this number of training records is attached."""
 
     samples: int
 

@@ -1,8 +1,7 @@
 """Memory that the daemon and its learner share, so that models are not copied between them.
 
-A *segment* is a block of shared memory with a file descriptor. Writing to new pages takes several
-times as long as writing to used ones, so a *pool* keeps unused segments for reuse. It lends them to
-the other process (`loans`).
+Writing to new pages takes several times as long as writing to used ones, so a pool keeps unused
+segments for reuse. It lends them to the other process (`loans`).
 
 A learner has one pool, and the daemon one for each learner. Together they hold the peer's message,
 one message of each neighbour, and earlier own messages that a partner may still fetch.

@@ -1,14 +1,8 @@
-"""The commands by which the daemon lets its learner process take part in secure aggregation.
+"""The commands of secure aggregation, and their replies. `learner.sums.masked_sum` has the theory.
 
-With `privacy.secure_aggregation`, a group of peers adds up its model updates so that no peer sees
-another peer's update. The *joint model* is the result of the last sum, and is equal at all members.
-An *update* is a peer's trained model (the algorithm's message) minus the joint model. It never
-leaves the learner unmasked, so LocalDone has no payload.
-
-Each of n members adds random *masks* to its update, and cuts it into n *shares*. Member j adds the
-j-th share of all members, where the masks cancel. The result is its *slice*, and the n slices
-together are the sum. A round has these commands: RunLocal, OfferSum, Mask, AddShares, OpenSum, and
-a Mix with `counts=True`.
+The joint model is the result of the last sum, and is equal at all members. An update never leaves
+the learner unmasked, so LocalDone has no payload. A round has these commands: RunLocal, OfferSum,
+Mask, AddShares, OpenSum, and a Mix with `counts=True`.
 
 Rules kept here:
 - a Mix with `counts=False` may follow at any point after RunLocal. It discards the update
@@ -16,8 +10,7 @@ Rules kept here:
 - bad data from other members never cause the reply Failed. The reply has a `problem` instead, a
   sentence for the owner. After a problem, only the discarding Mix is allowed;
 - Snapshot, Export and SaveCheckpoint give the joint model, also in the middle of a round. Meet,
-  OfferMerge, Merge, RunAhead and Import fail, and Judge has nothing to compare;
-- this module does not import torch.
+  OfferMerge, Merge, RunAhead and Import fail, and Judge has nothing to compare.
 """
 
 from __future__ import annotations
@@ -35,13 +28,13 @@ CHECK_BYTES = 32
 
 
 def slice_bytes(message_bytes: int, members: int) -> int:
-    """The size of each share and each slice in a group, from `Configured.message_bytes`."""
+    """The size of each share and each slice, from `Configured.message_bytes`."""
     return 4 * -(-message_bytes // (4 * members)) + CHECK_BYTES
 
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """What the group knows about one member of a sum."""
+    """What a sum group knows about one of its members."""
 
     member: str  # the member's id
     key: bytes  # its public key for this update
@@ -79,7 +72,7 @@ class SumOffered:
     """The description of this peer's update that the group needs before masking."""
 
     key: bytes  # a public key, for this update only
-    # No value of the update reaches 2**exponent. There is one for the weights, one for averaged
+    # No value of the update reaches 2**exponent. There is one for the parameters, one for averaged
     # buffers, and with scaffold one for the gradients.
     exponents: tuple[int, ...]
     digest: str  # of the joint model

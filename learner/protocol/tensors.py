@@ -1,22 +1,15 @@
-"""Describes a model as JSON, and explains how the models of two peers differ. No torch.
+"""Describes a model as JSON, and explains how the models of two peers differ.
 
 The *description* has the names and shapes of the model's tensors, and *facts* about the data and
 the model. A fact is a name with a list of strings, such as the names of the classes or of the input
 columns. There are two kinds of facts:
 - a *required* fact is compared in any case;
-- an *optional* fact is compared only if both peers know it. Only the model of a *script*, the
-  owner's own training program, has optional facts. An example is "the model's id2label": one script
-  may name its labels, and another script may not.
+- an *optional* fact is compared only if both peers know it. Only a script's model has optional
+  facts. An example is "the model's id2label": one script may name its labels, and another may not.
 
-Peers normally exchange only hashes. This module computes two hashes of the facts:
-- `digest` is one hash of all required facts together. Earlier releases compare only this hash;
-- `meaning` is a list of per-fact hashes: one for each optional fact, and one for all required
-  facts. With these lists, two peers can compare just the facts that both know.
-The tensors' names and shapes have a separate hash, which is computed elsewhere
-(`Configured.layout`).
-
-Only if the hashes differ, a peer fetches its neighbour's description. `differences` then tells the
-peer's owner what the difference is.
+Peers normally exchange only hashes: `Configured.layout` for the tensors, and `digest` and `meaning`
+for the facts. Earlier releases have no `meaning`. Only if the hashes differ, a peer fetches its
+neighbour's description. `differences` then tells the owner what the difference is.
 """
 
 from __future__ import annotations
@@ -69,9 +62,9 @@ def meaning(facts: Facts, marks: Sequence[str]) -> str:
 
     The result has entries 'hash of the name=hash of the value', separated by spaces.
 
-    `marks` are the full hashes of a script's frozen weights (`gossipd.script.model.frozen`). Peers
-    compare these separately, so here it only matters whether there are any. If there are neither
-    optional facts nor `marks`, the result is '', and peers compare the `digest` instead.
+    Peers compare a script's `marks` (`gossipd.script.model.frozen`) separately, so here it only
+    matters whether there are any. If there are neither optional facts nor `marks`, the result is
+    '', and peers compare the `digest` instead.
     """
     hash_by_name = {
         name: _hash(list(strings)) for name, strings in facts.items() if _is_optional(name)
@@ -152,7 +145,6 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     # An optional fact that only one of the models has is no difference.
     skipped_names |= set(filter(_is_optional, here.keys() ^ there.keys()))
     findings = []
-    # Compare every tensor and every fact of either model, each name once.
     for name in dict.fromkeys([*there, *here]):
         own_shape = _shape(here, name)
         other_shape = _shape(there, name)

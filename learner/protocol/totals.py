@@ -1,13 +1,9 @@
-"""The messages by which the daemon and the learner compute a study's statistics.
+"""The messages by which the daemon and the learner compute a study's answer from totals.
 
-A *study* is a job that names its sites. No site sees the records of another one. Its statistics,
-the *answer*, are computed from sums over all sites:
-- a site's *terms* are a vector of whole numbers from its own table, such as counts;
-- a *total* is the exact sum of all sites' terms.
-
-The daemon sends `Compute`. The learner replies with `Computed`, which carries its first terms. The
-daemons add up the terms, and each passes the total to its learner in `TakeTotal`. This repeats
-until `Computed` has the answer.
+A site's *terms* are a vector of whole numbers from its own table, such as counts. The daemon sends
+`Compute`. The learner replies with `Computed`, which carries its first terms. The daemons add up
+the terms, and each passes the total to its learner in `TakeTotal`. This repeats until `Computed`
+has the answer.
 """
 
 from __future__ import annotations
@@ -47,10 +43,10 @@ class Compute:
 
     sites: tuple[str, ...]  # the names of all sites, in the same order at every site
     own: int  # this site's index in `sites`
-    least_records: int  # the fewest records on which a shared figure may rest
+    least_records: int  # the threshold for small cells
     version: int = TOTALS_VERSION
-    # For each earlier table of patient characteristics (*Table 1*) that this site has computed with
-    # other sites: its number of records, and then the number in each of its groups.
+    # For each earlier Table 1 that this site has computed with other sites: its number of records,
+    # and then the number for each outcome or arm.
     earlier_tables: tuple[tuple[int, ...], ...] = ()
 
 

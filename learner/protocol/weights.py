@@ -1,11 +1,7 @@
-"""Commands that read or replace the whole model, and the replies to them.
+"""Commands that read or replace the whole model, and their replies.
 
-The daemon sends these commands to its *learner*, the process that holds the model. Snapshot and
-Bootstrap copy a model to a peer that joins a run. Export, Import and SaveCheckpoint use files. A
-message's *payload* is the raw bytes that travel beside its fields.
-
-A large model can be copied in several *fragments*, which are numbered from 1. `dimension` is the
-length of the whole model as a flat vector.
+Snapshot and Bootstrap copy a model to a peer that joins a run. A large model can be copied in
+several fragments, which are numbered from 1. Export, Import and SaveCheckpoint use files.
 """
 
 from __future__ import annotations
@@ -88,8 +84,7 @@ class ModelHashed:
     """The reply to HashModel."""
 
     sha256: str  # the hash of all tensors (`learner.metadata.model_hash`)
-    # The hash of only the values that peers exchange. It leaves out counters, and personal layers,
-    # which each peer keeps to itself.
+    # The hash of only the values that peers exchange. It leaves out counters and personal layers.
     shared_sha256: str
     # Where the exchanged values are in the model's flat vector, as (start, stop).
     shared_ranges: tuple[tuple[int, int], ...] = ()
