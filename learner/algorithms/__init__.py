@@ -1,12 +1,16 @@
-"""Maps the names of the training algorithms to their classes, and builds a job's algorithm.
+"""The training algorithms, and `build`, which makes a job's algorithm from its name.
 
-A job names a built-in algorithm, or a class that a user has written. An algorithm's *traits* are
-the properties that checks of the job rely on, such as whether it uses push-sum
-(`learner.job.algorithms`). `base` defines the algorithms' interface, and
-docs/programming/algorithms.md compares them.
+Start reading at `base`, which defines the interface. docs/programming/algorithms.md compares the
+algorithms, and `learner.job.algorithms` lists their traits. A job may also name a user's class.
 
-The *trainer* holds the models and computes their gradients. In this file, `settings` is the whole
-job. The first argument of a LearnerError is its kind: "job" means that the job is at fault.
+The *trainer* holds the models and computes their gradients. An algorithm's *memory* is a dictionary
+of the tensors that it keeps between calls, such as a momentum. `settings` is the whole job.
+*Averaged buffers* are tensors such as BatchNorm statistics, which are mixed but not trained. A
+`Vector` is a tensor, or computes each *piece* (a short slice) on demand, which saves memory.
+
+In the formulas, x is the model, g its gradient, and η the learning rate; ⁺ marks the next round's
+value. W is the mixing matrix, so Wx is each peer's weighted average with its partners. In shapes, n
+is the number of stacked peers, d the length of a model, and m the length of a message.
 """
 
 from __future__ import annotations
@@ -56,13 +60,11 @@ def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
     cannot be loaded, or has other traits than the job states."""
     name = settings.algorithm.name
     if settings.trains_script and name == QUASI_GLOBAL:
-        # A user's training script replaces its optimizer's momentum itself, so only the plain
-        # averaging is left to do here.
+        # A script replaces its optimizer's momentum itself, so only the averaging is left to do.
         name = "dpsgd"
     if name in ALGORITHMS:
         return ALGORITHMS[name](trainer, settings)
-    # Any other name refers to a user's class, as in `package.module:Class`. Import and check the
-    # class, and then construct it with the job's options.
+    # Any other name refers to a user's class, as in `package.module:Class`.
     _check(load(name, kind="job"), settings)
     algorithm: Algorithm = call(name, settings.algorithm.options, trainer, settings)
     return algorithm
@@ -89,10 +91,8 @@ def _check(loaded: object, settings: job.Job) -> None:
     # The traits are written twice: in the class, and in the job, whose checks do not import the
     # class. A class without the attribute `traits` is taken to have those of the job.
     class_traits = getattr(loaded, "traits", settings.traits)
-    # Some built-in algorithms have gained traits after their release. A user's class inherits
-    # these, but an older job does not state them. Such a difference is accepted.
-    # `GAINED` lists these later traits by algorithm. If the job does not state one of them, it is
-    # set to False for the comparison.
+    # Some built-in algorithms have gained traits after their release (GAINED). A user's class
+    # inherits these, but an older job does not state them. Such a difference is accepted.
     ignored_traits = {
         trait: False
         for built_in, gained in GAINED.items()

@@ -1,11 +1,4 @@
-"""Algorithms that average models or gradients: consensus, D-PSGD, AD-PSGD, DGD, gradient gossip.
-
-Notation: x has the peers' models as rows, g has their gradients, and η is the learning rate. W is
-the mixing matrix, so Wx is each peer's weighted average with its neighbours. In each round, `local`
-returns a peer's message, and `mix` gets W @ messages. `learner.algorithms.base` explains these
-methods and the class attributes. `memory` is an algorithm's state between calls. A *fragment* is
-the part of the model that a round exchanges, usually all of it.
-"""
+"""Algorithms that average models or gradients: consensus, D-PSGD, AD-PSGD, DGD, gradient gossip."""
 
 from __future__ import annotations
 

@@ -1,18 +1,13 @@
-"""The interface of a decentralized learning algorithm: its computation before and after each
-exchange of messages.
-
-W is the mixing matrix, whose row i has the weights with which peer i averages its neighbours. d is
-the length of a model as a flat vector. The *laboratory* simulates all peers in one process. A round
-may exchange only one *fragment* of the model, and never exchanges *personal layers*. *Averaged
-buffers* are tensors such as BatchNorm statistics, which are mixed but not trained. *Traits* are an
-algorithm's declared properties (`learner.job.algorithms`).
+"""The interface of a decentralized learning algorithm: its work before and after each exchange.
 
 Theory of operation. A round is `local`, an exchange, `mix`. `local` returns the peer's message,
-float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges a part of
-it (`message`, `learner.model.sent_values`), computes W @ messages and passes the result to
-`receive`. All methods work on n stacked peers, [n, …]. So the same object serves a peer in the
-network (n = 1, it only knows its row of W) and the laboratory (all peers at once). Both call it
-through `learner.algorithms.round`.
+float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges it,
+perhaps only one fragment and never the personal layers (`message`, `learner.model.sent_values`). It
+computes W @ messages with the mixing matrix W, and passes the result to `receive`.
+
+All methods work on n stacked peers, [n, …]. So the same object serves a peer in the network (n = 1,
+it only knows its row of W) and the laboratory (all peers at once). Both call it through
+`learner.algorithms.round`.
 
 Rules kept here:
 - an algorithm depends neither on the network nor on the laboratory, and treats each row separately;
@@ -190,10 +185,8 @@ class Algorithm(abc.ABC):
 
     def part(self, round: int) -> SentValues:
         """Describe the part of a message that this round exchanges."""
-        # A field's kind says what an exchange may do with it. ROUND values are only averaged as
-        # they were sent. STATE values last, so their differences may be sent (see `takes_over`).
-        # Exact values are never rounded. An accelerated consensus changes the mixed model further,
-        # so its model is no STATE.
+        # Differences of STATE values may be sent (see `takes_over`). An accelerated consensus
+        # changes the mixed model further, so its model is no STATE.
         fields = [Field(name, Kind.ROUND) for name in self.exchanged]
         if self.takes_over and not self.settings.accelerates:
             fields[0] = Field(fields[0].name, Kind.STATE)

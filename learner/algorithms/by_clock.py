@@ -1,8 +1,8 @@
-"""Runs the built-in trainer's rounds for a fixed duration (`training.round_s`), for one peer.
+"""Runs the built-in trainer's rounds by the clock (`training.round_s`), for one peer.
 
-A fast peer takes more local steps in that time than a slow peer. So each peer scales the change of
-its model, as if all had taken the same *effective* number of steps (`learner.job.pace`). A part of
-this scaling is done in advance, by a factor of the learning rate (the *share*).
+A fast peer takes more local steps in a round than a slow peer. So each peer scales its update as if
+all had taken the same *effective* number of steps (`learner.job.pace`). A part of this scaling is
+done in advance, by a factor of the learning rate (`lr_share`).
 
 Rules kept here:
 - a round has at least one step, and takes a further step if that is expected to end in time;
@@ -27,7 +27,7 @@ from learner.training.trainer import Trainer
 
 
 class RoundClock:
-    """Ends a round's steps when its time is over, and scales the change of the model.
+    """Ends a round's steps when its time is over, and scales its update.
 
     The caller sets `effective` before each round. It is 0 if the peers' speeds are not known, and
     then nothing is scaled. After the round, `counted` is the number of steps that the round counts
@@ -77,10 +77,10 @@ class RoundClock:
                 return
 
     def normalise(self, momentum: Tensor | None = None) -> None:
-        """Scale the round's change to the effective number of steps.
+        """Scale the round's update to the effective number of steps.
 
-        If the momentum is reset in each round, pass its initial value as `momentum`, float32 [1,
-        d]. The part of the change that this momentum causes is then made equal at all peers.
+        If the momentum is reset in each round, pass its initial value, float32 [1, d], as
+        `momentum`. The move that this momentum causes is then made equal at all peers.
         """
         trainer = self._trainer
         beta = self._job.restarted_momentum  # 0 if the momentum is kept from round to round

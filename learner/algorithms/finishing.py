@@ -1,8 +1,5 @@
 """An optional hook for users' own algorithms, which is called after the last round.
 
-The hook runs on live peers and in the *laboratory*, which simulates all peers in one process. The
-*merge* is the final averaging, which gives all peers the same model.
-
 Rules kept here, in a daemon and in the laboratory:
 - only a class that derives from `Finishes` gets the call. Older classes may have a method `finish`
   of their own, with another meaning;

@@ -1,10 +1,10 @@
 """The rounds of `dpsgd` and `scaffold` with compressed messages.
 
 Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
-*base* is z plus `scaffold`'s lookahead, which all members compute alike, so it costs no bytes. A
-member with the model x and the *remainder* e sends a compressed change q ≈ x + e − base. Then:
-- e ← x + e − base − q
-- x, z ← base + mean q
+reference r is z plus `scaffold`'s lookahead, which all members compute alike, so it costs no bytes.
+A member with the model x and the *remainder* e sends a compressed change q ≈ x + e − r. Then:
+- e ← x + e − r − q
+- x, z ← r + mean q
 
 So what compression has left out is sent later (error feedback), and each script has the joint
 model. `scaffold` also compresses its tracker, and updates as without compression. Compare
@@ -14,7 +14,8 @@ Rules kept here:
 - z, the momentum and its factors follow from the messages alone. So every member computes them,
   even a member without a gradient of its own;
 - these computations use no operation that one processor may fuse and another not. A difference
-  would still do no harm, because the members compare their bases (`learner.exchange.joint_model`);
+  would still do no harm, because the members compare their references
+  (`learner.exchange.joint_model`);
 - whole models, or a model from the other side of a split, make a new joint model, whose momentum
   begins at zero.
 """
@@ -92,7 +93,7 @@ class Reference:
 
 
 def digest_of(memory: Memory) -> str:
-    """Hash what the base is computed from. This needs no kernel."""
+    """Hash what the reference is computed from. This needs no kernel."""
     digest = xxhash.xxh3_64()
     for name in (START, "beta", "momentum") if float(memory.get("beta", 0.0)) else (START,):
         digest.update(memory[name].view(torch.uint8).numpy().data)
@@ -108,7 +109,7 @@ class JointRound(Round):
         return Blocks(self.tensor_sizes)
 
     def reference(self) -> Reference:
-        """Return the base, until the joint model changes. The memory must have z."""
+        """Return the reference, until the joint model changes. The memory must have z."""
         memory = self.algorithm.memory
         momentum = self.blocks.array(memory["momentum"]) if self._beta else None
         return Reference(self.blocks.array(memory[START]), momentum, self._beta)
@@ -122,7 +123,7 @@ class JointRound(Round):
         return float(self.algorithm.memory.get("beta", 0.0))
 
     def apply_joint(self, mean: JointMean, round: int) -> None:
-        """Update the joint model and the own model from the group's mean of a round."""
+        """Update the joint model and the own model from a round's mean."""
         memory = self.algorithm.memory
         start = memory[START] if START in memory else torch.zeros(1, self.weight_count)
         joint = self.blocks.array(start)

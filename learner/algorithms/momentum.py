@@ -1,9 +1,6 @@
 """Three algorithms for non-IID data: quasi-global momentum, D² and exact diffusion.
 
-Each uses the change of the mixed model to reduce a peer's bias towards its own data. In the
-formulas, x is the model, g its gradient, η the learning rate, and W the mixing matrix: Wx is each
-peer's weighted average with its neighbours. `learner.algorithms.base` explains `local` and `mix`.
-An algorithm keeps its state between rounds in the dictionary `memory`, which checkpoints store.
+Each uses the change of the mixed model to reduce a peer's bias towards its own data.
 """
 
 from __future__ import annotations
@@ -28,13 +25,13 @@ class QGDSGDm(Algorithm):
     Jaggi, "Quasi-Global Momentum", ICML 2021, Algorithm 1, Nesterov's form).
 
     The momentum m follows the change of the mixed model instead of the local gradients, so it is
-    not biased towards the local data. With several local steps per round, m̂ is carried from step to
-    step, and x − x⁺ is divided by the sum of their η. β is optimizer.momentum, μ algorithm.mu.
+    not biased towards the local data. With several local steps per round, m̂ is carried from step
+    to step, and x − x⁺ is divided by the sum of their η. β is optimizer.momentum, μ algorithm.mu.
 
     Three settings complicate this:
-    - With `gossip.fragments` = F, each round exchanges only one of F parts (*fragments*) of the
-      model. A fragment gets F rounds of steps between its exchanges, so each has its own sum of η.
-      The sum of a single round would make m about F times too large, and the models would diverge.
+    - With `gossip.fragments` = F, a fragment gets F rounds of steps between its exchanges, so each
+      has its own sum of η. The sum of a single round would make m about F times too large, and the
+      models would diverge.
     - With `training.delay`, a round's first steps are taken *ahead*, while the last exchange is
       still under way. They must use the old m. Steps are linear in m, so their result is corrected
       when the new m is known. Their gradients remain those at the unmixed model.

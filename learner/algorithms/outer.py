@@ -1,17 +1,9 @@
-"""Algorithms with an outer optimizer, for slow links: many local steps per exchange.
+"""Algorithms with an outer optimizer, for slow lines: many local steps per exchange.
 
 The inner steps are a round's `local_steps` with the job's optimizer (SGD, Adam, AdamW). The outer
-optimizer takes one step per round along their total update, with `algorithm.outer_lr` and
+optimizer takes one step per round along their update, with `algorithm.outer_lr` and
 `algorithm.outer_momentum`. That momentum carries a fraction of the earlier rounds' updates into
 each outer step, as SGD's momentum does with gradients.
-
-In the formulas, x is the model and W is the mixing matrix: Wx is each peer's weighted average with
-its neighbours. In each round, `local` returns a peer's message, and `mix` gets W @ messages
-(`learner.algorithms.base`).
-
-The base class stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations.
-`_take_steps` takes the inner steps on them, and `trainer.put` replaces them. `memory` keeps tensors
-from round to round, and `split` cuts a message into its vectors.
 """
 
 from __future__ import annotations
@@ -109,9 +101,8 @@ class NoLoCo(Algorithm):
             outer_step + options.outer_lr * mean_update - options.outer_pull * (before - mean_model)
         )
         self.memory = {"outer": outer_step}
-        # A model has the parameters first, and then the buffers (such as BatchNorm's statistics).
-        # The parameters become x + δ. The buffers become the mean of the peers' buffers after the
-        # local steps, Wx + WΔ.
+        # The parameters become x + δ. The averaged buffers, which follow them, become the mean of
+        # the peers' buffers after the local steps, Wx + WΔ.
         after = before + outer_step
         parameter_count = self.trainer.layout.trained
         self.trainer.put(

@@ -1,18 +1,12 @@
 """Two algorithms in which each peer sends one number with its model: push-sum and gossip learning.
 
-To *mix* is to replace each peer's message by a weighted sum of its own and its neighbours'
-messages. The weights form the mixing matrix. In push-sum the extra number is the peer's *mass*, and
-the peer's real model is its mixed model divided by its mixed mass.
+In push-sum the extra number is the peer's *mass*, and the peer's real model is its mixed model
+divided by its mixed mass.
 
 This is needed on a directed graph. There the columns of the mixing matrix can sum to 1, which
 preserves the sum over all peers, while its rows do not. Plain averaging is then biased, but the
-ratio is not. If the initial masses are the peers' numbers of samples, the ratio also weights the
+ratio is not. If the initial masses are the peers' numbers of records, the ratio also weights the
 peers by these numbers.
-
-In each round, `local` returns the messages, and `mix` gets their weighted sums. The base class
-stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations. `trainer.put`
-replaces them, and `memory` keeps tensors from round to round. `scalars` names the numbers that
-follow the model in a message, and `split` separates them from it.
 """
 
 from __future__ import annotations
@@ -32,8 +26,8 @@ class StochasticGradientPush(Algorithm):
     `self.x` holds z; the formula's x exists only in the messages.
 
     The job's optimizer takes the local steps on z. With `algorithm.weighting` = samples, a peer's
-    number of samples is its initial mass and multiplies its updates. Then the peers minimise the
-    average loss over all samples instead of the average over peers.
+    number of records is its initial mass and multiplies its updates. Then the peers minimise the
+    average loss over all records instead of the average over peers.
     """
 
     scalars = ("mass",)
@@ -67,7 +61,7 @@ class StochasticGradientPush(Algorithm):
         return self.memory.get("mass", self._peer_weights())
 
     def _peer_weights(self) -> Tensor:
-        """The weight of each peer, float32 [n, 1]: 1 or its number of samples."""
+        """The weight of each peer, float32 [n, 1]: 1 or its number of records."""
         if self.settings.algorithm.weighting == "equal":
             return self.x.new_ones(len(self.x), 1)
         return self.x.new_tensor(self.trainer.samples)[:, None]
@@ -88,8 +82,7 @@ class AgeMerging(Algorithm):
 
     def local(self, round: int) -> Tensor:
         """Take the local steps. Returns each peer's message: its model, then its age."""
-        # The planned steps, not those taken. So all peers age alike, also in rounds of fixed
-        # duration.
+        # The job's steps, not those taken. So all peers age alike, also in rounds by the clock.
         steps = self.trainer.steps_left
         self._take_steps()
         age = self.memory.get("age", self.x.new_zeros(len(self.x), 1)) + steps

@@ -7,9 +7,6 @@ of zero steps.
 
 `Round` uses the methods of `Algorithm`, which users may have overridden and which need whole
 tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
-
-W is the mixing matrix, and the *laboratory* simulates n peers in one process. A `Vector` is a
-tensor, or an object that computes any *piece* (a short slice) on demand, which saves memory.
 """
 
 from __future__ import annotations

@@ -1,30 +1,23 @@
 """SCAFFOLD without a server: correct each gradient before the optimizer sees it.
 
-W is the mixing matrix, and a peer's *partners* are the neighbours that it averages with. The *gain*
-(0 to 1) scales a tensor's correction, and *beta* scales the momentum. The *lookahead*, beta times
-momentum, is the move that the momentum adds in a round. Tensors have one row for each of n peers,
-and are processed in small *pieces* to save memory. A *weight* is a parameter of the model, except
-in "mixing weight", an entry of W. The algorithm's `memory` is a dictionary of named tensors that it
-keeps between calls; its entries are listed below, after the constants.
+Theory of operation. Against client drift, each step adds a correction c to its gradient: the mean
+gradient of all peers less the own one, as measured in the last round (Karimireddy et al.,
+"SCAFFOLD", ICML 2020; on graphs: Liu, Lin, Koloskova & Stich, "Decentralized gradient tracking with
+local steps", 2023). With d the mean of a round's own gradients, a peer sends the tracker t = d + λc
+beside its model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to
+zero.
 
-Theory of operation. Between two exchanges, an owner's optimizer moves towards the optimum of its
-own records (client drift). So each step adds a correction c to its gradient: the mean gradient of
-all peers less the own one, as measured in the last round (Karimireddy et al., "SCAFFOLD", ICML
-2020; on graphs: Liu, Lin, Koloskova & Stich, "Decentralized gradient tracking with local steps",
-2023). With d the mean of a round's own gradients, a peer sends the tracker t = d + λc beside its
-model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to zero.
-
-An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of the
-mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). That makes up for a
-peer's batch being smaller than the batch of all peers together. The momentum follows the mixed
-model, so it has no owner's bias. It moves the weights within a round's first step, so a mixed model
-is a plain average, and keeps the bounds that scripts clamp to.
+An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of
+the mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). That makes up for
+a peer's batch being smaller than the batch of all peers together. The momentum follows the mixed
+model, so it has no owner's bias. Its lookahead moves the weights within a round's first step, so a
+mixed model is a plain average, and keeps the bounds that scripts clamp to.
 
 Only the own gradient can resist c, and Adam follows even a tiny c at full speed. So c is capped,
 for each weight, at a multiple of |d|. Both c and the momentum come from the last round, and may be
-out of date. So `scaffold_evidence` adapts the gains and beta in each round, and a model that swings
-gets shorter steps (`learner.job.damping`). SGD with shortened steps needs no cap, and has the
-largest beta.
+out of date. So in each round, `scaffold_evidence` adapts beta, and the gain (0 to 1) that scales
+each tensor's correction. A model that swings gets shorter steps (`learner.job.damping`). SGD with
+shortened steps needs no cap, and has the largest beta.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
@@ -179,10 +172,6 @@ class ScaffoldRound(Round):
         | weights | averaged buffers | 1 if there is a tracker, else 0 | log ‖t‖, or 0 | tracker t |
 
     So in the mixed message, the third field is the total mixing weight of the peers with a tracker.
-
-    A `Vector` is a tensor, or an object that computes its pieces on demand. `places` cuts ranges of
-    the model into pieces, and says where each piece is (`in_message`, `in_model`). `edit_pieces`
-    also yields each piece of the model, to be changed in place.
     """
 
     algorithm: Scaffold
@@ -213,7 +202,6 @@ class ScaffoldRound(Round):
         algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
         gradient = self._corrected.take_mean_gradient()
 
-        # A Chain joins (length, values) pairs into one vector, without copying them.
         model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
         if gradient is None:
             # There was no step, or its gradients are not known. Send the model, followed by zeros.

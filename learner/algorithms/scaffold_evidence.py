@@ -68,7 +68,8 @@ class Gains:
         """Return the gains, [n, tensors].
 
         Steps during an exchange begin at an owner's drifted model. Their gradients alternate from
-        turn to turn until a correction ends that drift, so the gain is at least their share.
+        turn to turn until a correction ends that drift, so the gain is at least their fraction of
+        the turn's steps.
         """
         agreement = self.sums[0] / self.sums[1:].amax(0)
         return agreement.nan_to_num(0).relu().square().clamp(min=overlap_share).clamp(max=MAX_GAIN)

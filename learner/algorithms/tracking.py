@@ -1,17 +1,8 @@
-"""Gradient tracking: each peer has a tracker, an estimate of the average gradient of all peers.
+"""Gradient tracking: each peer has a tracker, s or y, an estimate of all peers' mean gradient.
 
 Invariant: the sum of all trackers equals the sum of all gradients. It needs a doubly stochastic W
 and a fixed set of peers. When a peer joins or leaves, all peers reset their trackers (`restart`).
 Until all have done so, peers that have reset mix only with each other.
-
-In the formulas, x is the model, g its gradient, s or y the tracker, and η the learning rate. ⁺
-marks the next round's value. W is the mixing matrix: Wx is each peer's weighted average with its
-neighbours. In each round, `local` returns a peer's message, and `mix` gets W @ messages.
-
-The base class stacks the models of n peers in `self.x`, [n, d]; n is above 1 only in simulations.
-`trainer.put` replaces them, and `trainer.gradients` computes g at the current models. `memory`
-keeps tensors from round to round, and `restart` empties it. `exchanged` names the vectors of a
-message, and `split` separates them.
 """
 
 from __future__ import annotations
