@@ -1,8 +1,7 @@
 """Encodes the largest changes of a model compactly, for top-k compression (`top_k`).
 
-A *change* is a *place*, which is an index into the flat vector, and the difference at that index.
-Places are sorted. An encoding is a vector of 32-bit *words*. The setting `gossip.wire` selects one
-of two encodings.
+A change is a place and the difference there. Places are sorted. The setting `gossip.wire` selects
+one of two encodings.
 
 With `topk` (class `Pairs`), a change takes 32 bits. The encoding has the number of changes in each
 block of 65,536 values, and then for each change its place in the block (uint16) and the difference
@@ -11,8 +10,8 @@ block of 65,536 values, and then for each change its place in the block (uint16)
 With `sparse` (class `Signs`), a change takes about 6 bits if a tenth of the values is sent, and 10
 bits with a hundredth. The places have the Elias-Fano code: the lower bits of each place are written
 out, and the higher bits are given as the number of changes in each block, in unary. Only the sign
-of a difference is sent. Its magnitude is the mean over GROUP changes, a bfloat16. The rounding
-error is not lost: it remains as a difference to the neighbours' copy, and is sent later.
+of a difference is sent. Its magnitude is the mean over 256 changes, a bfloat16. The rounding error
+is not lost: it remains as a difference to the public copy, and is sent later.
 """
 
 from __future__ import annotations

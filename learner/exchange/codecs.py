@@ -1,8 +1,6 @@
-"""Encodes the values of a message as fp32, bf16 or int8, and decodes them, piece by piece.
+"""Encodes the values of a message as fp32, bf16 or int8, and decodes them.
 
-A *message* is the flat float32 vector that a peer sends to its neighbours in a round; `wire_format`
-calls these codecs for it. A *piece* is a short slice of a vector. A `Vector` is a tensor, or an
-object that computes any piece on demand. So no decoded copy of a large model has to be in memory.
+The codecs work piece by piece, so no decoded copy of a large model has to be in memory.
 """
 
 from __future__ import annotations
@@ -27,7 +25,7 @@ class Origin:
     """The inputs from which the random numbers for rounding a message are derived."""
 
     seed: int  # the job's seed
-    part: int  # the sender's index in the data partition
+    part: int  # the index of the sender's part of the data
     round: int
 
 

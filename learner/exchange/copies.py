@@ -1,9 +1,7 @@
-"""Stores the *public copies* that top-k compression needs (`gossip.wire = "topk"` or `"sparse"`).
+"""Stores the public copies that top-k compression needs (`gossip.wire = "topk"` or `"sparse"`).
 
-A peer's *message* is the vector that it sends in a round, usually its model. The public copy is
-that message as the neighbours know it. The peer sends only the largest changes of the copy
-(`top_k`). Each peer holds its own copy and the copies of its neighbours, and averages (*mixes*)
-these. Encoded data are vectors of 32-bit *words*.
+Each peer holds its own copy and those of its neighbours, and mixes these. It sends only the largest
+changes of its copy (`top_k`).
 
 Rules kept here:
 - all holders of a copy add the same changes in the same order, so their copies are equal in every

@@ -1,14 +1,13 @@
-"""Statistical tests of whether a neighbour's model helps or harms this peer. `influence` uses them.
+"""Statistical tests of whether a neighbour's model helps or harms this peer, for `influence`.
 
 A *gain* is how much better a held-out record is predicted with the neighbour's model than without
-it. Gains are measured in many rounds, always on the same records. A *group* is the records of one
-person, which are not independent.
+it. Gains are measured in many rounds, always on the same records.
 
 Theory of operation. The gains [rounds, records] have two sources of chance. The first is which
 records are held out; more rounds do not average that out. The second is what happened in each
-round. Each source has its own standard error, over groups and over rounds, which is multiplied by
-Student's t for its degrees of freedom. The root of the sum of their squares is a conservative
-confidence margin for the mean (Banerjee, Sankhyā 1961).
+round. Each source has its own standard error, over groups of records and over rounds, which is
+multiplied by Student's t for its degrees of freedom. The root of the sum of their squares is a
+conservative confidence margin for the mean (Banerjee, Sankhyā 1961).
 
 A run makes any number of tests, of any number of neighbours. Test number m may be wrong with the
 probability ERROR_RATE · (1/√m − 1/√(m + 1)). These probabilities sum to ERROR_RATE. So the bound

@@ -1,19 +1,15 @@
-"""Measures whether a neighbour's model helps or harms this peer, on this peer's held-out samples.
+"""Measures whether a neighbour's model helps or harms this peer, on this peer's held-out records.
 
-In each round, a peer replaces its model by a weighted average of its own and its neighbours'
-messages (*mixing*). A neighbour's *share* is its message m together with its weight w. The mixed
-model x is compared with the same average without that share, which is x + w / (1 − w) · (x − m).
-
-A *gain* is how much better one sample is predicted with the share than without it. A *verdict* is
-what the gains of several rounds say about the neighbour. A *tail* is the probability with which a
-one-sided statistical test may be wrong. A *script* is the owner's own training program.
+A neighbour's message m has the mixing weight w. The mixed model x is compared with the same average
+without that message, which is x + w / (1 − w) · (x − m). `evidence` tests the gains of several
+rounds, which gives a *verdict* on the neighbour.
 
 Rules kept here:
 - the results are for the owner of this peer, and never leave it;
-- models are compared sample by sample, over several rounds. The verdict "harms" needs a difference
+- models are compared record by record, over several rounds. The verdict "harms" needs a difference
   that chance does not explain at any time of the run, for any neighbour (`evidence`);
 - in classification, models are compared by the probability of the right class. The mean loss would
-  be dominated by a few samples on which a model is very wrong;
+  be dominated by a few records on which a model is very wrong;
 - harm must also raise the loss. A neighbour that makes an overconfident model more careful lowers
   the probability of the right class, but does no harm;
 - a neighbour with another distribution of classes makes some classes worse and others better. Wrong
@@ -45,13 +41,13 @@ from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judge
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 
-SAMPLES = 512  # held-out samples that are compared
+SAMPLES = 512  # held-out records that are compared
 KEPT_ROUNDS = 20  # the comparisons that are kept for each neighbour
 MIN_ROUNDS = 3  # the comparisons that are needed before a gain is shown
 # A neighbour is tested after every this many comparisons, because each test uses up a part of the
 # run's error rate.
 TEST_EVERY = 5
-MIN_SAMPLES = 4  # a class with fewer samples is not tested separately
+MIN_SAMPLES = 4  # a class with fewer records is not tested separately
 # The tail on each side of the 95 % confidence interval that the owner sees. This weak test is also
 # enough for the verdict "helps", overall or in one class, because a mistake there blames no peer.
 TAIL = 0.025
@@ -69,7 +65,7 @@ class Losses:
     values: Tensor  # the loss of each record, float64 [n]
     task: Task | None = None
     y: Tensor | None = None  # the targets
-    groups: Tensor | None = None  # int64 [n]; the records of one person are in the same group
+    groups: Tensor | None = None  # each record's group of records, int64 [n]
 
     def pairs_with(self, other: Losses) -> bool:
         """Return whether both have the same records in the same order, as far as their targets and
@@ -88,7 +84,7 @@ class Losses:
 class _Neighbour:
     """The comparisons of one neighbour."""
 
-    # For each recent round: the losses without and with this neighbour's share.
+    # For each recent round: the losses without and with this neighbour's message.
     pairs: deque[tuple[Losses, Losses]] = field(default_factory=lambda: deque(maxlen=KEPT_ROUNDS))
     comparisons: int = 0  # the number in the whole run; `pairs` keeps only the latest
     verdict: str = UNSURE  # the result of the last test
@@ -102,7 +98,7 @@ class Verdicts:
         self._tests = 0  # the number of tests so far, of all neighbours together
 
     def add(self, peer: str, without: Losses, with_it: Losses) -> Judged:
-        """Add a comparison of the model without and with a neighbour's share, and judge the
+        """Add a comparison of the model without and with a neighbour's message, and judge the
         neighbour."""
         neighbour = self._neighbours[peer]
         neighbour.pairs.append((without, with_it))
@@ -112,7 +108,6 @@ class Verdicts:
         # so use only the mean losses.
         if not all(with_it.pairs_with(earlier) for pair in pairs for earlier in pair):
             pairs = [(a.mean(), b.mean()) for a, b in pairs]
-        # Compute the mean gain over [rounds, records], and its confidence margin.
         latest = pairs[-1][1]
         losses_without, losses_with = (
             torch.stack([pair[side].values for pair in pairs]) for side in (0, 1)
@@ -149,20 +144,19 @@ class Influence:
         self._kept: tuple[str, Tensor, float] | None = None
 
     def keep(self, peer: str, share: Share | None) -> None:
-        """Remember a neighbour's share in the average that has just become the model, for `judge`.
-        Remember nothing if this job or this share allows no comparison.
+        """Remember a neighbour's message in the average that has just become the model, for
+        `judge`. Remember nothing if this job or this message allows no comparison.
         """
         algorithm = self._algorithm
         can_evaluate = self._job.trains_script or len(self._rows) > 0
         # The formula needs a message that begins with the model. That holds if the first vector is
         # the model, and either it is the only vector or the message is sent whole. The formula does
-        # not hold for push-sum, whose weights do not sum to 1. `exchanged` names the vectors of a
-        # message, and `part(1)` says which of their values a round sends.
+        # not hold for push-sum, whose weights do not sum to 1.
         is_single_or_whole = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = (
             algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
         )
-        # With the weight 0 the share has no effect, and with 1 nothing remains without it.
+        # With the weight 0 the message has no effect, and with 1 nothing remains without it.
         has_partial_weight = share is not None and 0 < share.weight < 1
         self._kept = None
         if share and has_partial_weight and has_model and can_evaluate:
@@ -170,7 +164,7 @@ class Influence:
             self._kept = peer, neighbour_model, share.weight
 
     def judge(self) -> Judged:
-        """Compare the model with and without the share that was kept."""
+        """Compare the model with and without the message that was kept."""
         kept = self._kept
         self._kept = None
         began = time.perf_counter()
@@ -183,15 +177,15 @@ class Influence:
         return replace(judged, seconds=time.perf_counter() - began)
 
     def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
-        """Compute the losses without and with the share of a neighbour's `model`, float32 [1, …].
+        """Compute the losses without and with a neighbour's `model`, float32 [1, …].
         To save memory, that tensor is overwritten: it holds this peer's model meanwhile.
         """
         trainer = self._algorithm.trainer
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
             return None
-        # Remove the share from the trainer's model, piece by piece: x + w / (1 − w) · (x − m). Each
-        # piece of m is replaced by the piece of x, so that x can be put back afterwards.
+        # Remove the message from the trainer's model, piece by piece: x + w / (1 − w) · (x − m).
+        # Each piece of m is replaced by the piece of x, so that x can be put back afterwards.
         for place, x in edit_pieces(trainer, ranges):
             step = weight / (1 - weight) * (x - model[:, place.in_message])
             model[:, place.in_message] = x
@@ -244,7 +238,7 @@ def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses
 
 
 def _gains(without: Tensor, with_it: Tensor, task: Task | None) -> Tensor:
-    """Compute how much better each sample is predicted with a neighbour's share, from losses
+    """Compute how much better each record is predicted with a neighbour's message, from losses
     [rounds, n]. The gain is the increase in the probability of the right answer or, for tasks
     without probabilities, the decrease of the loss relative to the mean loss.
     """

@@ -1,9 +1,7 @@
-"""The interface by which a learner, the process that trains, exchanges models with other peers.
+"""The interface by which a learner exchanges models with other peers.
 
-There are two implementations. `peer.GossipExchange` computes a weighted average of the neighbours'
-messages (it *mixes* them). `learner.sums.exchange.SumExchange` uses secure aggregation, and gets
-only the sum of the messages. A *message* is the vector of m values that a peer sends in a round,
-usually its model. The daemon does the sending; the exchange only encodes and decodes.
+There are two implementations. `peer.GossipExchange` mixes the partners' messages.
+`learner.sums.exchange.SumExchange` uses secure aggregation, and gets only their sum.
 
 A round calls `forget`, `begin_round`, `snapshot`, `hand_over`, `answer` for the exchange's own
 commands, and `apply`. The exchange also decides which model the other commands see (`serving`), and
@@ -49,7 +47,7 @@ class Average(Generic[Mean]):
     weights: Mapping[str, float] | None
     rejected: tuple[str, ...]  # the senders of invalid messages
     distance: float | None  # how far the models are apart, relative to their norm
-    # Returns a sender's model for `influence`, after the mean was applied; None if it has no share.
+    # Returns a sender's model for `influence`, after the mean was applied; None if it is not in it.
     model_of: Callable[[str], Vector | None]
 
 

@@ -1,9 +1,7 @@
-"""Averages compressed messages in a group where all peers exchange with each other, and so can keep
-one *joint* model. `learner.exchange.peer` calls this module on slow networks, and
-`learner.algorithms.joint` has the formulas. A *whole* message is an uncompressed one.
+"""Averages compressed messages if all members exchange with each other, and keep one joint model.
 
-The *base* is the point that all members compute from the joint model. They compare its digest, and
-a message has only compressed *changes* of it. A member that differs takes the others' joint state
+`learner.algorithms.joint` has the formulas. All members compute the reference from the joint model,
+and compare its digest. A member that differs takes the others' joint state
 (`learner.job.agreement`). If no members agree, all send whole messages once.
 
 Rules kept here:
@@ -102,7 +100,7 @@ class JointModel:
         self._digested = None
 
     def take_in(self, mean: JointMean, round: int) -> None:
-        """Complete a round: update the joint model and this peer's model from the group's mean."""
+        """Complete a round: update the joint model and this peer's model from the members' mean."""
         self.round.apply_joint(mean, round)
         self._digested = None
         self._has_start = True
@@ -113,8 +111,8 @@ class JointModel:
 
     @property
     def digest(self) -> str:
-        """A checksum of the base, or '' if there is no joint model. It does not protect against a
-        Byzantine member.
+        """A checksum of the reference, or '' if there is no joint model. It does not protect
+        against a Byzantine member.
         """
         if not self._may_be_shared or (start := self._algorithm.memory.get(START)) is None:
             return ""
@@ -134,9 +132,10 @@ class JointModel:
     def take_state(self, command: TakeJointState, data: Buffer) -> None:
         """Change to the others' joint state, between a turn and `encode`. Raises LearnerError.
 
-        The script's weights stay. The remainder takes the move of the base instead, so the next
-        message has this turn's steps, plus `own_share` · (old base − new base). After a turn alone,
-        `dpsgd` has no old base, and the weights after the turn stand in for it.
+        The script's weights stay. The remainder takes the move of the reference instead, so the
+        next message has this turn's steps, plus `own_share` · (old reference − new reference).
+        After a turn alone, `dpsgd` has no old reference, and the weights after the turn stand in
+        for it.
         """
         state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
         self._ensure_start()
@@ -236,12 +235,7 @@ class JointModel:
 
 
 class _JointMean(Mean):
-    """The `JointMean` of messages that are all whole, or all changes of one base.
-
-    From `Mean`, it has this peer's message `own`, each message's normalised mixing weight in
-    `shares`, and the pairs (share, message) that count in `terms`. A message's `weights` are a
-    `Decoded` if they are changes.
-    """
+    """The `JointMean` of messages that are all whole, or all changes of one reference."""
 
     def __init__(
         self,

@@ -1,11 +1,11 @@
 """Compresses a vector of several tensors to about a given number of bits for each value.
 
-Theory of operation. Each value is quantized: it is rounded to an integer multiple of its tensor's
-*step*, and that integer is its *level*. Most levels are 0, 1 or −1, so each takes two bits, and
-four make a byte, a *quad*. The fourth pattern is an *escape*: that level is the next byte of a
-second stream. zstd's Huffman code shortens both streams. Each tensor's step is the same multiple of
-its mean magnitude, so tensors of any scale get their fair part of the bits. That multiple is chosen
-on a sample, so the size is inexact by about a tenth, and by more below 0.3 bits.
+Theory of operation. Each value is quantized to an integer multiple of its tensor's *step*, and that
+integer is its *level*. Most levels are 0, 1 or −1, so each takes two bits, and four make a byte, a
+*quad*. The fourth pattern is an *escape*: that level is the next byte of a second stream. zstd's
+Huffman code shortens both streams. Each tensor's step is the same multiple of its mean magnitude,
+so tensors of any scale get their fair part of the bits. That multiple is chosen on a sample, so the
+size is inexact by about a tenth, and by more below 0.3 bits.
 
 For example, with the step 0.1, the values [0.02, 0.31, 0.1, −0.1] have the levels [0, 3, 1, −1].
 From the lowest bits up, their quad is 00, 10, 01, 11, and the second stream is [3].
@@ -14,7 +14,8 @@ Rules kept here:
 - the smallest tensors, such as biases and norms, get the finest step;
 - a level is decoded with its tensor's *unit*, which the sender fits by least squares. So the
   decoded vector is never further from the true vector than zero is;
-- the change of a weight that has become zero is a *mark*, a level that decodes as minus the base;
+- the change of a weight that has become zero has the level ZEROED, which decodes as minus the
+  reference;
 - a stream is decompressed only if it has the length that the model and the quads imply. So a kernel
   finds all that it reads, and a message takes little more than 1.25 bytes for each value.
 """
@@ -111,7 +112,7 @@ class LevelCode:
     def encode(
         self, read: Read, bits: float, *, weights: Read | None = None
     ) -> tuple[Coded, Decoded]:
-        """Encode a finite vector. If it is a change, the new `weights` decide on its marks. Also
+        """Encode a finite vector. If it is a change, the new `weights` show what is ZEROED. Also
         return what the receivers will decode."""
         blocks = self._blocks
         inverse_steps = (1 / self._choose_steps(read, bits)).tolist()
@@ -119,7 +120,7 @@ class LevelCode:
 
         def encode_block(block: Block) -> tuple[Bytes, Levels]:
             values = read(block)
-            # A value that stands for its own weight gets no mark.
+            # A value that stands for its own weight is never ZEROED.
             levels, products, squares = kernels.quantize(
                 values, weights(block) if weights else values, inverse_steps[block.tensor], ROUND_UP
             )

@@ -1,14 +1,13 @@
-"""The learner's part in the *merge*: the averaging after the last round that makes the peers'
-models equal (`learner.job.merging`).
+"""The learner's part in the merge (`learner.job.merging`).
 
 In each step of the merge, the daemon calls `offer` to get the model, exchanges it with neighbours,
-and calls `merge`. A *sketch* is four projections of a model. Peers compare sketches to estimate the
-distance between their models cheaply.
+and calls `merge`.
 
 Rules kept here:
 - only the models are averaged. The algorithm's other state, such as momentum, stays as it is, so
   every algorithm can end with a merge;
-- models are compared by their sketches before they are sent, so equal models cost no transfer.
+- before models are sent, peers estimate their distance from *sketches*, four projections of each
+  model. So equal models cost no transfer.
 """
 
 from __future__ import annotations

@@ -1,16 +1,15 @@
-"""Computes a peer's weighted average with its neighbours' messages (*mixing*).
+"""Mixes a peer's message with its partners' messages.
 
-A *message* is the vector that a peer sends in a round, usually its model. The result is own + Σ_j
-w_j (theirs_j − mine_j). Here `own` is this peer's exact message. `mine` and `theirs` are the
-messages as they were sent, perhaps rounded or older. Each neighbour adds the opposite difference,
-so the mean of all models stays the same.
+The result is own + Σ_j w_j (theirs_j − mine_j). Here `own` is this peer's exact message. `mine` and
+`theirs` are the messages as they were sent, perhaps rounded or older. Each partner adds the
+opposite difference, so the mean of all models stays the same.
 
 Rules kept here:
 - the rounding error of an encoded message stays in its sender's model;
-- a *robust rule*, which resists Byzantine peers, or the algorithm may choose other weights;
+- a robust rule or the algorithm may choose other weights;
 - messages with NaN or infinity are left out. Their weight is added to this peer's own weight; with
   push-sum it is lost;
-- the average is computed lazily, when a slice of it is read (`learner.aggregation.pieces`). Only a
+- the average is computed lazily, when a piece of it is read (`learner.aggregation.pieces`). Only a
   robust rule gets copies of the messages.
 """
 
@@ -126,7 +125,7 @@ class Mixer:
                 return Mixture(mixed, None, rejected)
             weights = robust.weights
         else:
-            # The algorithm may choose weights by the *scalars*, the last numbers of each message.
+            # The algorithm may choose weights by the scalars, the last numbers of each message.
             if algorithm.reweighs:
                 scalars_span = slice(size - len(algorithm.scalars), size)
                 scalars = torch.stack([message[scalars_span] for message in (own, *received)])

@@ -1,8 +1,4 @@
-"""Compressed gossip for slow networks in which each peer averages only with its neighbours.
-
-`learner.exchange.peer` calls this module when the peers do not all exchange with each other, and
-so cannot keep one *joint model*. The *base* of a joint model is the weights from which changes are
-measured. A *whole* message is an uncompressed one.
+"""Compressed gossip for peers that mix only with their neighbours, and so keep no joint model.
 
 Theory of operation. A peer and all its neighbours keep a *copy* of that peer's weights. The peer's
 message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
@@ -14,8 +10,8 @@ model.
 Rules kept here:
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
   its partners have reported the same name for its copy, and otherwise its whole message;
-- the base of a joint model, such as the initial weights, can stand for any copy whose name is the
-  base's digest;
+- the reference of a joint model, such as the initial weights, can stand for any copy whose name is
+  the reference's digest;
 - only the copies of the last round's senders are kept. Any other copy has missed a message.
 """
 
@@ -103,8 +99,8 @@ class NeighbourCopies:
         return Average(mean, mean.shares_of_others, mean.rejected, distance, model_of)
 
     def _find(self, sender: str, name: str) -> _Copy | None:
-        """Return the sender's copy if it has this name, or a new copy of the joint base, or
-        None.
+        """Return the sender's copy if it has this name, or a new copy of the joint model's
+        reference, or None.
         """
         copy = self._copies.get(sender)
         if copy is not None and copy.name == name:

@@ -62,7 +62,7 @@ class GossipExchange:
         pool: Pool | None = None,
         attacker: Attacker | None = None,
     ) -> None:
-        """`part` is this peer's index in the partition of the data. `pool` has the memory for the
+        """`part` is the index of this peer's part of the data. `pool` has the memory for the
         messages that are sent.
         """
         self._algorithm = algorithm
@@ -85,7 +85,7 @@ class GossipExchange:
     @property
     def weights_before_turn(self) -> Tensor | None:
         """With a plan: the weights after the last exchange, float32 [1, k], while this peer's newer
-        steps are not mixed yet. A joining peer must get these, or the group would count the newer
+        steps are not mixed yet. A joining peer must get these, or the mean would count the newer
         steps twice."""
         is_unmixed = self._unencoded is not None or self._sent is not None
         return (

@@ -1,9 +1,9 @@
 """Plain gossip: encodes whole messages, and gives their mean.
 
 A round copies its message only once: it is encoded into the shared memory from which the daemon
-sends it. The neighbours' messages are read where the daemon has received them, and are mixed piece
-by piece as the algorithm reads them. An *attacker*, which exists for tests, sends forged messages
-but mixes like an honest peer.
+sends it. The partners' messages are read where the daemon has received them, and are mixed piece by
+piece as the algorithm reads them. An attacker, which exists for tests, sends forged messages but
+mixes like an honest peer.
 """
 
 from __future__ import annotations

@@ -1,21 +1,16 @@
-"""Encodes, decodes and averages the messages of a job with a *plan*: the compression that gossipd
-chooses for a slow network.
+"""Encodes, decodes and averages the messages of a job with a plan.
 
-A message is either *whole* (uncompressed), or has compressed *changes* from a *base*, weights that
-the receivers have too. `joint_model` and `neighbour_copies` use this module, and define the base.
-With the algorithm `scaffold`, a message also has a *tracker*, the sender's mean gradient plus its
-correction, and ends its scalars with "has a tracker" (1 or 0) and the tracker's log norm.
-
-The algorithm's message, which is also the whole form, has these float32 values:
+`joint_model` and `neighbour_copies` use this module, and define the reference of the changes. The
+algorithm's message, which is also the whole form, has these float32 values:
 
     | weights | buffers | scalars | tracker, only with `scaffold` |
               |<----- exact ----->|
 
-A *weight* is a parameter of the model, except in "mixing weight", a message's factor in the mean.
+With `scaffold`, the scalars end with "has a tracker" (1 or 0) and the tracker's log norm.
 
 Rules kept here:
 - buffers, such as BatchNorm statistics, and scalars are sent exactly;
-- a weight that has become zero gets a *mark*, so that it becomes exactly zero at the receivers;
+- a weight that has become zero becomes exactly zero at the receivers too;
 - a message that no honest peer would send is left out of the mean;
 - sums have the same bits on every processor.
 """

@@ -1,22 +1,19 @@
-"""Top-k compression: send only the largest changes of a model (`gossip.wire = "topk"` and
-`"sparse"`). `learner.exchange.copies` calls this module.
+"""Top-k compression: sends only a model's largest changes (`gossip.wire` topk and sparse).
 
-Theory of operation. A peer's *message* is the vector of m values that it would send uncompressed.
-Every peer has a *public copy* of its message, which its neighbours hold too. In a round, the peer
-sends the k values that differ most from the copy, and all holders add these differences to the
-copy. What was not sent is still missing in the copy, so it is sent later (CHOCO-SGD: Koloskova,
-Stich & Jaggi, ICML 2019; for deep learning: Koloskova, Lin, Stich & Jaggi, ICLR 2020).
+Theory of operation. In a round, a peer sends the k values of its message that differ most from its
+public copy, and all holders add these differences to the copy. What was not sent is still missing
+in the copy, so it is sent later (CHOCO-SGD: Koloskova, Stich & Jaggi, ICML 2019; for deep learning:
+Koloskova, Lin, Stich & Jaggi, ICLR 2020).
 
-Then each peer moves towards the weighted mean of the copies (it *mixes*). CHOCO-SGD uses one small
-step size γ for all values, because most values of the copies are old: a value that is sent in every
-hundredth round would be pulled a hundred times to the same old mean. The right γ depends on
-`fraction`, and training diverges if γ is too large. This module uses two step sizes instead. Two
-neighbours mix a value fully in a round in which one of them has sent it, and otherwise with the
-step size OLD_STEP · fraction. Both make opposite steps, which keeps the mean of all models.
+Then each peer moves towards the weighted mean of the copies. CHOCO-SGD uses one small step size γ
+for all values, because most values of the copies are old: a value that is sent in every hundredth
+round would be pulled a hundred times to the same old mean. The right γ depends on `fraction`, and
+training diverges if γ is too large. This module uses two step sizes instead. Two neighbours mix a
+value fully in a round in which one of them has sent it, and otherwise with the step size
+OLD_STEP · fraction. Both make opposite steps, which keeps the mean of all models.
 
-Encoded changes are a vector of 32-bit *words*: first the values that are always sent exactly
-(float32), and then the top k as in the module `changes`. An encoded whole copy has all values
-(float32), and then the last changes. A *place* is an index into the message.
+Encoded changes have first the values that are always sent exactly (float32), and then the top k as
+in the module `changes`. An encoded whole copy has all values (float32), and then the last changes.
 """
 
 from __future__ import annotations

@@ -1,18 +1,11 @@
 """Converts a message to the bytes that cross the network, and back.
 
-A *message* is the vector of m values that a peer sends in a round. It consists of *fields*, such as
-the weights, the BatchNorm buffers or a scalar; a `SentValues` lists them. The bytes are these
-fields, one after the other, without a header. A *payload* is the bytes of one or more messages, as
-the daemon passes them to the learner.
+The bytes are the message's fields (`SentValues`), one after the other, without a header. A field
+has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`.
 
-A field has its own codec (`learner.exchange.codecs`), or else the job's `gossip.wire`. Successive
-fields with the same codec are encoded together, so one block of int8 can span two fields.
-
-A *codec* encodes values as fp32, bf16 or int8. A *section* is a run of fields with the same codec.
-For example, with `wire = "int8"`, a model with BatchNorm has an int8 section for the weights, and
-an fp32 section for the statistics. A `Vector` is a tensor, or an object that gives its values piece
-by piece; a `Chain` joins several vectors. A payload is one buffer, or a tuple of buffers. The
-*daemon* does the networking, and the *learner* is the process that trains.
+Successive fields with the same codec are encoded together, as one *section*, so one block of int8
+can span two fields. For example, with `wire = "int8"`, a model with BatchNorm has an int8 section
+for the weights, and an fp32 section for the statistics.
 """
 
 from __future__ import annotations
@@ -68,8 +61,8 @@ class WireFormat:
         round: int,
         out: memoryview | None = None,
     ) -> memoryview:
-        """Encode messages into `out`, or into new memory. `part` is the sender's index in the data
-        partition; together with `round`, it seeds the random rounding.
+        """Encode messages into `out`, or into new memory. `part` is the index of the sender's part
+        of the data; together with `round`, it seeds the random rounding.
         """
         if out is None:
             out = memoryview(bytearray(len(messages) * self.size_bytes))
