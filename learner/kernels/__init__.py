@@ -1,7 +1,7 @@
 """The arithmetic of compressed exchanges, compiled by numba.
 
-A *kernel* is a compiled loop over one *block*: a part of one tensor that fits the CPU's cache. A
-*chunk* is the consecutive blocks that one thread works on.
+Start reading at `loops`. A *kernel* is a compiled loop over one *block*: a range of one tensor that
+fits the CPU's cache. A *chunk* is the consecutive blocks that one thread works on.
 
 Rules kept here:
 - numba is imported only through `loading`, when a learner first needs a kernel;

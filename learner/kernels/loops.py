@@ -21,7 +21,7 @@ HalvesOut = Halves
 ZERO = float32(0)
 LANES = 256  # a sum has so many partial sums, whatever the width of the processor's vectors
 
-# The code of `learner.exchange.level_code`.
+# The code of `learner.exchange.level_code`, which explains levels, quads and escapes.
 MAX_LEVEL = 127
 MARK = -128
 ESCAPE = 2
@@ -103,7 +103,7 @@ def quantize(
     values: Floats, weights: Floats, inverse_step: float, round_up: Floats
 ) -> tuple[Levels, float, float]:
     """Return the levels, padded to whole words, with Σ level · value and Σ level². A value other
-    than zero gets a mark if its weight is zero."""
+    than zero gets the level ZEROED if its weight is zero."""
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
@@ -184,7 +184,7 @@ def has_marks(escaped: Levels) -> bool:
 def add_decoded(
     total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, reference: Floats, share: float
 ) -> None:
-    """Add share · level · unit to `total`, and −share · base for a mark. `quads` must cover
+    """Add share · level · unit to `total`, and −share · reference for ZEROED. `quads` must cover
     `total`, and `escaped` must have at least the length `count_escapes`."""
     fours = numpy.empty(len(quads), uint32)
     for i in range(len(quads)):
@@ -237,13 +237,13 @@ def _reference(start: Any, momentum: Any, beta: float) -> Any:
 
 @inner
 def _change(weight: Any, remainder: Any, reference: Any) -> Any:
-    """Return weight + remainder − base. A zero gets no remainder: it may have been pruned."""
+    """Return weight + remainder − reference. A zero, perhaps pruned, gets no remainder."""
     return (weight + remainder if weight != ZERO else ZERO) - reference
 
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the base."""
+    """Return the reference."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)
