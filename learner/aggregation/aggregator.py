@@ -1,10 +1,4 @@
-"""The base class of the Byzantine-robust aggregators and pre-aggregators that follow the library
-ByzFL.
-
-An *aggregator* combines n vectors, such as the neighbours' models, into one, even if some of them
-are arbitrary (Byzantine). A *pre-aggregator* transforms the vectors before that. Both are called
-*rules*. Their parameter f is the number of input vectors that may be Byzantine.
-"""
+"""The base class of the aggregators and pre-aggregators."""
 
 from __future__ import annotations
 

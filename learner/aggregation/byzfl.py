@@ -1,6 +1,6 @@
-"""Builds a Byzantine-robust aggregator from dictionaries, in the format that the RobustAggregator
-of the library ByzFL takes. An *aggregator* combines vectors into one; *pre-aggregators* transform
-them first. f is the number of vectors that may be Byzantine. For example:
+"""Builds an aggregator and its pre-aggregators from dictionaries, as ByzFL's RobustAggregator does.
+
+For example:
 
     robust_aggregator({"name": "TrMean", "parameters": {"f": 2}}, [{"name": "NNM"}], f=2)
 

@@ -1,5 +1,4 @@
-"""Byzantine-robust aggregators that treat each coordinate separately. Each combines n vectors, [n,
-d], into one vector, [d]. The parameter f is the number of vectors that may be Byzantine.
+"""Aggregators that treat each coordinate separately.
 
 A mean is computed as Σ (x/k) and not as (Σ x)/k, so that huge finite values do not overflow.
 """

@@ -1,13 +1,12 @@
-"""Distances between vectors, and linear combinations of vectors, for the Byzantine-robust
-aggregation rules. The vectors are the rows x_i of a matrix [n, d].
+"""Distances between the rows x_i of a matrix [n, d], and linear combinations of these rows.
 
-Most rules work with combinations of the rows, y = Σ w_i x_i with Σ w_i = 1. All distances to y
-follow from the rows' inner products, [n, n] numbers, which take one pass over the vectors:
+Most rules work with combinations y = Σ w_i x_i with Σ w_i = 1. All distances to y follow from the
+rows' inner products, [n, n] numbers, which take one pass over the vectors:
 
     ‖x_i − y‖² = P_ii − 2 (P w)_i + wᵀ P w,   P_ij = ⟨x_i − r, x_j − r⟩ for any point r.
 
 Rules kept here:
-- products are accumulated in float64, where the square of 1e30 does not overflow;
+- products are accumulated in float64;
 - r is a row near the centre of the others: distances much smaller than ‖x_i − r‖ are lost in
   rounding errors;
 - the vectors are read in chunks of columns; extra memory is [n, CHUNK_COLUMNS] doubles;

@@ -1,7 +1,7 @@
 """Removes the neighbours' messages that contain NaN or infinity, before they are averaged.
 
-A *message* is the vector that a peer sends in a round, usually its model. Messages of a wrong
-length or round, and duplicates, are already refused by the daemon (`daemon.job.exchange.inbox`).
+Messages of a wrong length or round, and duplicates, are already refused by the daemon
+(`daemon.job.exchange.inbox`).
 """
 
 from __future__ import annotations

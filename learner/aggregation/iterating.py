@@ -1,11 +1,8 @@
-"""Byzantine-robust aggregators that iterate. Each combines n vectors x_i, [n, d], into one vector,
-[d]. The parameter f is the number of vectors that may be Byzantine.
+"""Aggregators that iterate.
 
-Every iterate is a linear combination of the vectors, so a step only updates its weights [n]. The
-vectors are read once for their inner products and once for the result (CAF: once more per step).
-`gram` computes the inner products and the squared distances, with its `point` as one more, last
-vector. From the products, `squares_from` gives every ‖x_i − y‖² for y = Σ w_i x_i, and `combine`
-computes y itself. ByzFL is the library whose classes and parameters these follow.
+Every iterate is a linear combination of the vectors, so a step only updates its weights [n]
+(`distances`). The vectors are read once for their inner products and once for the result (CAF: once
+more per step).
 """
 
 from __future__ import annotations

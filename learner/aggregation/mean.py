@@ -1,9 +1,6 @@
-"""Basic operations for averaging the peers' models as flat vectors: the weighted mean, the
-*consensus distance* (how far the models are apart), and checks of a round's input.
+"""The weighted mean of flat models, their consensus distance, and checks of a round's input.
 
-W is the mixing matrix, and X has the models as rows. A `Vector` is a tensor, or an object that
-computes any slice on demand. Inputs may be read-only views of a network buffer, and are never
-changed.
+Inputs may be read-only views of a network buffer, and are never changed.
 """
 
 from __future__ import annotations
@@ -34,7 +31,7 @@ DECODED_VALUES = 1 << 19
 def weighted_mean(
     own: Tensor, received: Tensor, own_weight: float, weights: Sequence[float]
 ) -> Tensor:
-    """own_weight · own + Σ weights[i] · received[i]: a row of W @ X. A new float32 [d]."""
+    """own_weight · own + Σ weights[i] · received[i], a new float32 [d]."""
     mixed = own * own_weight
     if len(weights):
         mixed.addmv_(received.t(), torch.tensor(weights, dtype=mixed.dtype))

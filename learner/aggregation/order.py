@@ -1,5 +1,4 @@
-"""Sorts each column of a matrix [n, d], a chunk of columns at a time. The coordinate-wise
-aggregators, such as the median and the trimmed mean, use this.
+"""Sorts each column of a matrix [n, d], a chunk at a time, for the coordinate-wise aggregators.
 
 A sorting network compares a fixed sequence of row pairs, so each step is one minimum and one
 maximum of whole rows, which the processor computes sixteen values at a time. That is several times

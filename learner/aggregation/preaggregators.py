@@ -1,9 +1,4 @@
-"""Pre-aggregators of the library ByzFL. They transform the neighbours' vectors before a
-Byzantine-robust aggregator combines them: float32 [n, d] → [m, d]. The parameter f is the number of
-vectors that may be Byzantine.
-
-`of` computes a rule's result. Means of rows are one matrix product: `share(indices, n)` gives the n
-weights of the mean over these rows, and `combine` multiplies such weights with the vectors.
+"""The pre-aggregators of ByzFL: float32 [n, d] → [m, d].
 
 Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d].
 They set `is_in_place`, so that `Aggregator` gives them a copy unless its caller allows `overwrite`.

@@ -1,10 +1,8 @@
-"""Byzantine-robust rules for averaging a peer's model x_i with its neighbours' models x_j. These
-rules only change the neighbours' weights: the result is x_i + Σ_j w'_j (x_j − x_i).
+"""Robust rules that only change the weights of the neighbours' models.
 
-Each rule takes a `Neighbourhood`, with the distances ‖x_j − x_i‖ and the usual weights w_j from the
-mixing matrix W, and returns the weights w'. The peer's own weight is 1 − Σ w'. b is the maximum
-number of Byzantine neighbours; the settings call it `liars`. Formulas follow the authors' public
-code where it exists.
+With this peer's model x_i, the result is x_i + Σ_j w'_j (x_j − x_i). Each rule takes a
+`Neighbourhood`, with the distances ‖x_j − x_i‖ and the usual weights w_j, and returns the weights
+w'. The peer's own weight is 1 − Σ w'. Formulas follow the authors' public code where it exists.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Builds a job's Byzantine-robust *rule* from its name. A rule replaces the plain weighted average
-of a peer's and its neighbours' messages (a row of W @ X, with the mixing matrix W).
-
-A *message* is the vector that a peer sends in a round, usually its model. b is the maximum number
-of Byzantine neighbours; the settings call it `liars`. ByzFL is a library of robust *aggregators*,
-which combine all messages at once; a job can select them with ByzFL's own dictionaries.
+"""Builds a job's robust rule from its name. It replaces the weighted average of the messages.
 
 All rules have these properties:
 - a rule takes the peer's own message [m], the neighbours' messages [k, m] and their weights, and

@@ -1,14 +1,10 @@
-"""Byzantine-robust aggregators that select some of n vectors by their distances, and return the
-mean of these. The parameter f is the number of vectors that may be Byzantine.
+"""Aggregators that select some of the vectors by their distances, and return the mean of these.
 
 MDA and SMEA search the best subset of n − f vectors (rows). Call two rows *far* if their distance
 exceeds some D. Removing f rows so that no two of the others are far is the vertex cover problem on
 the graph of far pairs. A set of rows is stored as the bits of an integer; `far[i]` is the set of
 rows that are far from row i. For example, far[0] = 0b0110 says that rows 1 and 2 are far from
 row 0. The *diameter* of a set of rows is the largest distance between two of them.
-
-`gram` computes the inner products (`products`) and the squared distances (`squares`) of all pairs
-of rows, and `mean_of` averages the rows with the given indices.
 
 Rules kept here:
 - the selection uses [n, n] distances in float64; the vectors are read once for these and once for
