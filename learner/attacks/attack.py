@@ -1,9 +1,4 @@
-"""The interface of a simulated Byzantine attack, which tests robust averaging.
-
-An attacker *forges* the messages (usually models) that it sends to its honest neighbours, the
-*victims*. Below, h is the number of honest messages, v the number of victims, and m the length of a
-message.
-"""
+"""The interface of an attack."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""Builds a simulated Byzantine attack from its name and parameters. Attacks test how well robust
-averaging resists forged models; `learner.job.byzantine.attacks` parses and checks their names.
-"""
+"""Builds an attack from its name and parameters."""
 
 from __future__ import annotations
 

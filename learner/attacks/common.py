@@ -1,9 +1,7 @@
-"""Simulated Byzantine attacks that send every neighbour (*victim*) the same forged message. They
-come from the library ByzFL. A *message* is the vector that a peer sends in a round, usually its
-model.
+"""Attacks that send every victim the same forged message.
 
-Each takes the honest messages, float32 [h, m], and returns a new float32 [m]. Names, parameters and
-defaults are ByzFL's (Guerraoui, Gupta, Pinot, Rizk & Stephan, "ByzFL", 2025).
+Names, parameters and defaults are those of the library ByzFL (Guerraoui, Gupta, Pinot, Rizk &
+Stephan, "ByzFL", 2025).
 """
 
 from __future__ import annotations
@@ -37,9 +35,7 @@ class Common(abc.ABC):
         """
 
     def forge(self, known: Knowledge) -> Tensor:
-        """Return the same message for each of v victims, float32 [v, m]. `known` is what the
-        attacker has seen in this round.
-        """
+        """Return the same message for each victim, float32 [v, m]."""
         forged = self(known.honest, round=known.round, attacker=known.attacker)
         return forged.expand(len(known.victims), -1)
 

@@ -1,7 +1,4 @@
-"""A Byzantine attacker that runs as a real peer, for experiments on one machine.
-
-A *message* is the vector that a peer sends in a round, usually its model. *Accomplices* are the
-other attackers, and *victims* are the honest neighbours.
+"""An attacker that runs as a real peer, for experiments on one machine.
 
 Rules kept here:
 - the attacker trains and averages like an honest peer, so that its model stays near theirs; it only
@@ -10,7 +7,7 @@ Rules kept here:
   the current round arrive only after it has sent its own. It assumes a complete graph;
 - the accomplices' messages are not used as honest messages.
 
-Attackers in a simulation know more (`learner.lab.liars`).
+Attackers in the laboratory know more (`learner.lab.liars`).
 """
 
 from __future__ import annotations

@@ -1,6 +1,4 @@
-"""Wraps a user's own Byzantine attack, which a job names as `package.module:name`. An attack forges
-the messages (usually models) that an attacker sends to its honest neighbours, the *victims*.
-"""
+"""Wraps a user's own attack, which is named as `package.module:name`."""
 
 from __future__ import annotations
 

@@ -1,14 +1,7 @@
-"""Simulated Byzantine attacks that send each honest neighbour (*victim*) a different forged
-message.
+"""Attacks that send each victim a different forged message.
 
 In the formulas, x_i is the true message (the model) of victim i, and W is the mixing matrix.
-W_attackers is the total weight that the victim gives to attackers. Each `forge` returns one message
-for each of v victims, float32 [v, m].
-
-Its argument `known` is what the attacker has seen. `honest` has the h honest messages, [h, m], and
-`victims` the indices of the victims' rows in it. `weights`, [v, h], has the weight that each victim
-gives to each honest message, and `attacker_weight`, [v], is W_attackers. `varies` says whether an
-attack depends on the attacker's number; these do not.
+W_attackers is the total weight that the victim gives to attackers.
 """
 
 from __future__ import annotations
