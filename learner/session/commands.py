@@ -1,25 +1,12 @@
 """Builds a job's data, model and algorithm on one peer, and answers each command of the daemon.
 
-This is the centre of the *learner*, the process that trains. `learner.worker` receives each
-command, and calls the matching method of `Session`. A method returns the reply and its binary
-payload. A command either succeeds completely or leaves the state unchanged.
-
-The session joins these parts:
-- a *trainer* takes the local steps. It is built in, or it drives the owner's training *script*;
-- the *algorithm* decides what is sent in a round, and how the average updates the model;
-- the *exchange* encodes, decodes and averages (*mixes*) the messages. With a *plan*, it compresses
-  them for a slow network;
-- the *guard* discards steps that would wreck the model.
+A method of `Session` returns the reply and its payload. A command either succeeds completely or
+leaves the state unchanged.
 
 A usual round is two commands. `run_local` trains and returns this peer's message, the daemon
-exchanges it with the neighbours, and `mix` averages the received messages. Between the two, there
-may be `encode` (with a plan), `run_ahead` (with `training.delay`) or `exchange` (with secure
-aggregation). Long work *pauses* between two batches, so that the worker can answer other commands.
-
-*Marks* are hashes of frozen weights. Peers compare the hashes, and do not exchange these weights.
-A *run* is one training of a job, and may continue from the model of an earlier run. The *merge* is
-the final averaging, which gives all peers the same model. For tests, a peer can be configured to
-*lie*: it is then an attacker that sends forged messages.
+exchanges it with the partners, and `mix` averages the received messages. The algorithm decides what
+is sent, and how the average updates the model. Between the two commands, there may be `encode`
+(with a plan), `run_ahead` (with `training.delay`) or `exchange` (with secure aggregation).
 """
 
 from __future__ import annotations
@@ -130,7 +117,7 @@ class Session:
         self._influence = Influence(self._job, self._algorithm, self._data)
         # Measures what the model reveals about the training data. It is built on first use.
         self._leaks: Leaks | None = None
-        self._part = command.part  # this peer's index in the partition of the data
+        self._part = command.part  # the index of this peer's part
         self._model = LocalModel(
             self._job, self._data, self._trainer, self._algorithm, self._exchange
         )
@@ -175,9 +162,8 @@ class Session:
         self._exchange.on_model_replaced()
         if self._marks and self._job.sends_trained_part:
             # The checkpoint has brought its own frozen weights. They differ from the freshly built
-            # ones if they were rounded when this peer joined (a *bootstrap*), or if the model's
-            # code now loads other weights. Keep the first marks unless the difference is more than
-            # rounding.
+            # ones if they were rounded when this peer joined, or if the model's code now loads
+            # other weights. Keep the first marks unless the difference is more than rounding.
             restored_marks = assembly.frozen_marks(self._job, self._trainer)
             if not frozen.are_near(self._marks, restored_marks):
                 self._marks = restored_marks
@@ -291,15 +277,13 @@ class Session:
         # Drop what is left of earlier commands, including a round that was begun but not mixed.
         self._joining.drop_unused_copy()
         self._exchange.forget()
-        # With training.round_s, peers take different numbers of steps. The clock scales this peer's
-        # update as if it had taken `effective_steps`, the number that the daemon has chosen.
+        # With rounds by the clock, the update is scaled as if this peer had taken
+        # `effective_steps`.
         clock = self._algorithm.clock if self._script is None else self._script.clock
         if clock is not None:
             clock.effective = command.effective_steps
         message = take_steps(command, self._algorithm, self._exchange)
         progress, loss = self._take_progress()
-        # Encode the message, and report the round. Its time includes the steps that were taken
-        # early.
         sent = self._exchange.hand_over(message, command, progress.steps)
         seconds = self._pauses.worked_s + self._ahead_s
         self._ahead_s = 0.0
@@ -355,9 +339,7 @@ class Session:
 
     @property
     def _reference_digest(self) -> str:
-        """With a plan, a message has only the changes from a *base*, weights that the receivers
-        have too. This is the hash of the next base if all peers share one; else ''.
-        """
+        """With a plan, the digest of the next reference if all peers share one; else ''."""
         return "" if self._gossip is None else self._gossip.joint.digest
 
     @property
@@ -388,10 +370,8 @@ class Session:
         self._influence.keep(command.judged, completed.judged)
         if self._script is not None and isinstance(self._algorithm, Scaffold):
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
-        # If the algorithm has a `finish` hook, the hook must run if this was the last round.
+        # The algorithm's `finish` hook must run if this was the last round.
         self._model.awaits_finish = isinstance(self._algorithm, Finishes)
-        # A round does not count if, for example, this peer is cut off from the others. Then the
-        # round's work is done again.
         if command.counts:
             self._model.round = command.round
         else:
@@ -616,9 +596,7 @@ class Session:
 
 
 def _attacker(job: Job, command: messages.Configure) -> Attacker | None:
-    """Return the simulated attacker that this peer is configured to be, or None for an honest
-    peer.
-    """
+    """Return the attacker that this peer is configured to be for tests; None for an honest peer."""
     if not command.lie:
         return None
     if job.privacy.secure_aggregation:

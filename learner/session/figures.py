@@ -1,19 +1,15 @@
-"""Selects the metrics (*figures*) that are shown for a model, and those that its file may carry.
+"""Selects the figures that are shown for a model, and those that its file may carry.
 
-The status, a run's stored results and the exported file all take their metrics from here, so they
-agree.
+The status, a run's stored results and the exported file all take them from here, so they agree.
 
 A model that was chosen by its metrics looks too good on the records that chose it. So the held-out
-records are split into a *choosing* half and a *reporting* half. The value `chosen_on` says how a
-model was chosen:
+records are split into a *choosing* half and a *reporting* half (`Scores`). The value `chosen_on`
+says how a model was chosen:
 - '': it was not chosen, and the metrics are of all held-out records;
 - OTHER: it was chosen on the choosing half, and the metrics are of the reporting half;
 - SAME: it was chosen on the same records that give its metrics.
 
-A *script* is the owner's own training program, which may report metrics that gossipd cannot split.
-`Evaluation.scores` has the metrics that gossipd computes itself: for `all` held-out records, and
-for each half. It is None if there are only a script's metrics. The halves are empty if the records
-are too few to be split.
+gossipd cannot split a script's own metrics. If there are only those, `Evaluation.scores` is None.
 """
 
 from __future__ import annotations
@@ -69,7 +65,7 @@ def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script:
     figures: dict[str, float | None] = {k: v for k, v in part.items() if k != "records"}
     if not uses_reporting_half:
         # For a script, prefer gossipd's metrics: the script may use another loss function than the
-        # baseline (the constant answer) with which it is compared.
+        # constant answer with which it is compared.
         figures = {**reported, **figures} if is_script else {**figures, **reported}
     return model_figures(
         round,
@@ -94,7 +90,7 @@ def for_file(evaluation: Evaluation | None, shown: Figures, least_records: int) 
     withheld = []
     if evaluation.scores is not None:
         part = "reporting" if shown["chosen_on"] == OTHER else "all"
-        # The records of one person are a *group*, and count as one.
+        # A group of records counts as one.
         groups, *groups_by_class = evaluation.scores.counts[part]
         withheld = [
             name

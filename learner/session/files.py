@@ -1,18 +1,12 @@
-"""Saves and resumes checkpoints, and exports and imports models, for the learner's session.
+"""Saves and resumes checkpoints, and exports and imports models.
 
-A *checkpoint* has the whole training state of a *run*, one training of a job. An *exported* file
-has only the model, for use outside gossipd. Both carry metadata: the model's *figures* (metrics),
-and its *meaning*, which describes the inputs and outputs.
+A checkpoint has the whole training state of a run. An exported file has only the model, for use
+outside gossipd. Both carry metadata: the model's figures, and its *meaning*, which describes the
+inputs and outputs.
 
-A model's *layout* is the names and shapes of its tensors. A *base* is a pretrained encoder. A
-*script* is the owner's own training program.
-
-The *session* executes the daemon's commands in the training process. The *trainer* holds the
-weights as one flat vector, `trainer.x` [1, d], which a checkpoint stores as the tensor "x". The
-vector has the trained parameters, then `layout.fixed` frozen values that end at index
-`layout.trained`, and then the averaged buffers. *Kept* buffers are those outside the vector. The
-*exchange* sends and averages models, and provides the training state for a checkpoint.
-`model.trained` and `metadata.trained` count the rounds that have trained a model, in all runs.
+The trainer's weights are one flat vector, `trainer.x` [1, d], which a checkpoint stores as the
+tensor "x". The vector has the trained parameters, then `layout.fixed` frozen values that end at
+index `layout.trained`, and then the averaged buffers. *Kept* buffers are those outside the vector.
 """
 
 from __future__ import annotations
@@ -70,7 +64,7 @@ class ModelFiles:
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
     def export(self, path: str, chosen_on: str = "") -> messages.Exported:
-        """Write the model for `gossipd.load`, with its metrics on the held-out samples. If
+        """Write the model for `gossipd.load`, with its metrics on the held-out records. If
         `chosen_on` is '', the file is marked as the last model; otherwise as the best model
         (`model_figures`).
         """
@@ -169,8 +163,7 @@ class ModelFiles:
             if self._model.job.trains_script and (figures := saved.meaning.get("figures")):
                 self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
-        # Second choice: an earlier run. Each entry has the run's folder, the digest of its layout,
-        # and whether to restore its whole training state or only its weights.
+        # Second choice: an earlier run.
         for folder, layout, continues_training in earlier:
             if layout != digest or (saved := self._newest(Path(folder))) is None:
                 continue
@@ -276,7 +269,6 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     meaning: dict[str, Any] = {"model": {"name": job.model.name, "options": job.model.options}}
     if job.data.source == "none":
         return meaning
-    # With site intercepts, the model has a bias for each site, which is a participant of a study.
     # `figures_at` names the site whose records gave the metrics.
     if job.model.site_intercepts:
         meaning |= {"site_intercepts": job.model.site_intercepts, "figures_at": data.site}
@@ -285,8 +277,8 @@ def meaning_of(job: Job, data: Dataset) -> dict[str, Any]:
     elif data.site:
         meaning["figures_at"] = data.site
     if job.model.base:
-        # `pinned` has the hashes of the base's files. From version WHOLE of the preprocessing on,
-        # the key NEEDS_UPGRADE makes old releases refuse the file, which they would misread.
+        # From version WHOLE of the preparation on, the key NEEDS_UPGRADE makes old releases refuse
+        # the file, which they would misread.
         meaning["base"] = job.model.pinned | (
             {NEEDS_UPGRADE: True} if data.preparation >= WHOLE else {}
         )

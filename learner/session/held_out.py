@@ -1,13 +1,11 @@
 """Loads a run's data, and splits them so that no record that trained the model is held out.
 
-A *run* is one training of a job. The owner's data can change during a run or between runs, and a
-fresh random split could then evaluate the model on records that trained it. So the split is stored
-in the run's folder, as its *history* (`learner.data.held_out.history`). `Past` is the history that
-was found at the start. A run that continues the model of an earlier run inherits that run's
-history.
+The owner's data can change during a run or between runs, and a fresh random split could then
+evaluate the model on records that trained it. So the run's folder stores the *history* of the split
+(`learner.data.held_out.history`). `Past` is the history that was found at the start. A run that
+continues the model of an earlier run inherits that run's history.
 
-This module also decides whether this peer's *site* (its data owner in a study) may train an
-intercept of its own.
+This module also decides whether this peer's site may train an intercept of its own.
 """
 
 from __future__ import annotations
@@ -57,7 +55,7 @@ class RunData:
     def __init__(
         self, job: Job, command: messages.Configure, continues: str, report: Report
     ) -> None:
-        """Load the data. If a pretrained model has to compute features, `report` is called with the
+        """Load the data. If a base has to compute features, `report` is called with the
         progress. Raises LearnerError.
         """
         if command.source and (wrong := check_source(command.source)):
@@ -116,7 +114,7 @@ class RunData:
 
     def write(self, *, again: bool = False) -> None:
         """Store the split. Call this just before the model is trained or saved. Until then, the
-        daemon may restart this learner to read the data with another version of the preprocessing.
+        daemon may restart this learner to read the data with another version of the preparation.
 
         After a failure, later calls retry only if `again` is true. A failure is only logged,
         because saving a checkpoint will report a full disk.

@@ -1,8 +1,7 @@
 """Copies models between peers outside a round, so that a new peer can join a run.
 
-A *donor*, a peer that is in the run already, takes a *snapshot* of its model. The joining peer
-starts from the average of several snapshots (the *bootstrap*). A large model is copied in
-*fragments*, which are numbered from 1; fragment 0 means the whole model.
+Each donor takes a snapshot of its model, and the joining peer starts from their average. A large
+model is copied in fragments, which are numbered from 1; fragment 0 means the whole model.
 """
 
 from __future__ import annotations
@@ -111,8 +110,8 @@ class Joining:
 def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
     """Average the donors' models, which are given as (weight, model [d]).
 
-    `caught` is the number of models that were already rejected as not finite. Only a robust rule,
-    which resists Byzantine donors, needs a copy of the models.
+    `caught` is the number of models that were already rejected as not finite. Only a robust rule
+    needs a copy of the models.
     """
     weights = [weight for weight, _ in donors]
     first, *others = models = [model for _, model in donors]

@@ -1,9 +1,4 @@
-"""Tracks this peer's model: how many rounds trained it, its last evaluation, and its replacement.
-
-The weights are in the *trainer*, which is built in or drives the owner's training *script*. The
-learner's session uses `LocalModel` wherever a command evaluates or replaces these weights. A *run*
-is one training of a job, and may continue the model of an earlier run. *Figures* are metrics.
-"""
+"""Tracks this peer's model: the rounds that trained it, its evaluation, and its replacement."""
 
 from __future__ import annotations
 
@@ -68,7 +63,7 @@ class LocalModel:
         return (slice(0, self.layout.dimension),)
 
     def evaluate(self) -> Evaluation | None:
-        """Evaluate on the held-out samples. None if the job has none (consensus on values)."""
+        """Evaluate on the held-out records. None if the job has none (consensus on values)."""
         if (evaluation := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
             return None
         evaluation = scored(evaluation, self.scoring, self.data, self._scores)
