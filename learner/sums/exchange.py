@@ -1,31 +1,22 @@
 """Exchanges models by secure aggregation (`privacy.secure_aggregation`), in the learner's session.
 
-All members have the same *joint model*. In a round, local steps turn it into this peer's *own
-model*; the difference is the peer's *update*. Each member masks its update and cuts it into one
-*share* for each member. A member adds up the shares that it gets, which gives one *slice* of the
-sum. All slices together give the next joint model. `learner.sums.masked_sum` has the arithmetic.
-
 The daemon sends the shares and slices, and drives a round with these commands, in this order
 (`learner.protocol.sums`):
 - RunLocal takes the local steps (`begin_round`, `snapshot`, `hand_over`);
-- OfferSum returns a public key, and *exponents*: powers of two that bound the update;
+- OfferSum returns a public key, and the exponents;
 - Mask returns the shares, AddShares returns this peer's slice, and OpenSum checks all slices;
 - Mix makes the next joint model, or discards the round (`apply`).
 
-A *message* is the algorithm's vector with the own model; with the algorithm `scaffold` it also has
-gradients. The algorithm's *memory* is its state between rounds, such as a momentum. A *script* is
-the owner's own training program, which may take the local steps in another process.
-
-Theory of operation. Between two rounds, the trainer has the joint model. A round keeps a copy of it
-during the local steps. The round ends with the next joint model or, if it is discarded, with that
-copy. *Personal* layers, which are never sent, are in neither the sum nor the digest, but are
-restored with the copy.
+Theory of operation. Between two rounds, the trainer has the joint model. A round keeps a copy of
+it, while the local steps turn it into this peer's *own model*. The round ends with the next joint
+model or, if it is discarded, with that copy. Personal layers are in neither the sum nor the digest,
+but are restored with the copy.
 
 Rules kept here:
 - only the commands of the round itself see the own model. For every other command, including
   commands that are added later, `serving` puts the joint model in its place;
 - a discarded update leaves nothing behind that would be in the next update: the optimizer begins
-  anew, the algorithm's memory is restored, and the next round uses new batches;
+  anew, the algorithm's `memory` is restored, and the next round uses new batches;
 - a checkpoint has the joint model, but no key, no optimizer state and no position in the round. So
   restoring a checkpoint is the same as discarding a round;
 - the algorithm's momentum follows from joint models alone (`HasOwnMomentum`).
@@ -237,7 +228,7 @@ class SumExchange:
             joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())
-            # Rounding can make a BatchNorm variance negative. This sets such a variance to 0.
+            # Rounding can make a BatchNorm variance negative.
             self._values.mend(mixed[0])
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
@@ -269,11 +260,9 @@ class SumExchange:
         )
         # An update of zeros has MIN_EXPONENT. It does not help to hide the other members' updates.
         is_real_update = round.steps > 0 and max(model_exponents) > sums.MIN_EXPONENT
-        # An update *repeats* if training the round again would give about the same update. It could
-        # then be revealed by two sums with different members.
         repeat_reason = why_repeated(self._job, **self._round_length) if is_real_update else ""
-        # The guard against harmful updates may have discarded the script's steps. Then the update
-        # is empty, but training again may help.
+        # If the guard has discarded a script's steps, the update is empty, but training again may
+        # help.
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
             update.key,

@@ -1,26 +1,15 @@
-"""Secure aggregation: computes the weighted mean of a group's model updates so that no member sees
-another member's update. This module has the arithmetic, and no I/O. `learner.sums.exchange` and the
-simulations call it.
+"""Computes the weighted mean of a group's updates so that no member sees another member's update.
 
-Terms:
-- the *joint* model is the model that all members start a round from;
-- a member's *message* is one float32 vector with its trained model. It is never sent as it is;
-- an *update* is the message minus the joint model;
-- a member's *weight* is how much its update counts in the mean. The model's trainable values are
-  called *parameters* here;
-- *buffers* are the model's other averaged values, such as BatchNorm's running statistics;
-- an *exponent* e is a public bound on an update: all its values lie between −2**e and 2**e;
-- a `Term` is what the group knows about one member: its public key, weight and exponents;
-- a *word* is a value that was rounded to an integer of 16 or 32 bits. The *unit* is the value that
-  the integer 1 stands for.
+This module has the arithmetic, and no I/O. `learner.sums.exchange` and the laboratory call it. A
+*weight* here is how much a member's update counts in the mean; the model has parameters.
 
 A sum of n members has four steps:
 1. Each member rounds its weighted update to words. All members derive the same unit from the
    group's exponents.
-2. Each pair of members derives a *mask*, a stream of random words, from X25519. One of the two adds
+2. Each pair of members derives a mask, a stream of random words, from X25519. One of the two adds
    the mask to its words and the other subtracts it, modulo 2**bits (`Update.mask`).
-3. Each member cuts its masked words into n *shares*, and sends share j to member j. Member j adds
-   up the n shares that it then has, and the masks cancel. The result is *slice* j (`add_shares`).
+3. Each member cuts its masked words into n shares, and sends share j to member j. Member j adds up
+   the n shares that it then has, and the masks cancel. The result is slice j (`add_shares`).
 4. The members exchange their slices. The n slices together are the mean update (`add_mean`).
 
 For example, take members A, B and C with the words a, b and c, and write AB for the mask of A and
@@ -38,7 +27,7 @@ With n = 3:
     share j:   | part j                   | 8 zero words |
 
 Only the algorithm `scaffold` has the third section, because it also averages the members'
-gradients. It also puts a few *scalars*, single numbers about these gradients, after the buffers.
+gradients. It also puts a few scalars about these gradients after the buffers.
 
 Rules kept here:
 - an update is masked once: `Update.mask` deletes the key before it does anything else;
@@ -109,8 +98,8 @@ class _Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """The layout of a message as integers (*words*): how many values each section has, and where
-    its bytes are. It holds no data.
+    """The layout of a message as words: how many values each section has, and where its bytes are.
+    It holds no data.
     """
 
     values: int  # the number of values in all sections together
@@ -195,7 +184,7 @@ class Words:
         yield _Stretch(BUFFERS, WIDE, slice(part_bytes, share_bytes), slice(0, 0))
 
     def units(self, group: Sequence[Term]) -> tuple[float, ...]:
-        """Return the unit of each section, which is the value of the integer 1.
+        """Return the unit of each section.
 
         It is the smallest power of two with which the weighted mean cannot overflow a word, however
         the members round.
@@ -390,7 +379,7 @@ def _sums_gradients(group: Sequence[Term]) -> bool:
 def context_of(run: str, round: int, digest: str) -> bytes:
     """Return the bytes that the masks depend on, besides the group.
 
-    They include the `digest` (hash) of the joint model. So if members were given different models,
+    They include the `digest` of the joint model. So if members were given different models,
     their masks do not cancel, and the sum fails.
     """
     packed: bytes = msgpack.packb([run, round, digest])

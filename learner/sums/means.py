@@ -1,17 +1,11 @@
-"""Does the arithmetic of averaging a caller's tensors over a group, for the API's `average`. It
-needs only numpy.
+"""The arithmetic of the API's `average`, which needs only numpy.
 
-The *values* are the caller's tensors concatenated as bytes, and `runs` lists their types and
-counts: [("F32", 3), ("I64", 1)] means three floats and then one integer. A `place` is a member's
-index in the group. Each of n members cuts its values into n *shares*. Member j averages the j-th
-share of all members, which gives its *slice* of the mean. `learner.protocol.means` defines the
-commands.
+`learner.protocol.means` has the commands, and the layout of the caller's values.
 
 Without secure aggregation, numbers travel in their own types. The member that owns a slice computes
-its mean in float64 and rounds once, so all members get the same bits. With secure aggregation
-(*masks*), the numbers go through `masked_sum` as float32. The integers use the section for a
-model's buffers there, which has its own unit, so that a large count does not reduce the precision
-of the floats.
+its mean in float64 and rounds once, so all members get the same bits. With secure aggregation, the
+numbers go through `masked_sum` as float32. The integers use the section for a model's buffers
+there, which has its own unit, so that a large count does not reduce the precision of the floats.
 """
 
 from __future__ import annotations

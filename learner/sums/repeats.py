@@ -1,15 +1,14 @@
 """Prevents secure aggregation from putting the same update into two different sums.
 
-An *update* is the change that a peer's local steps make to the model. If a round is trained again,
-its updates may be nearly the same as before. If one member is then in only one of the two sums, the
-difference of the sums reveals that member's update.
+If a round is trained again, its updates may be nearly the same as before. If one member is then in
+only one of the two sums, the difference of the sums reveals that member's update.
 
 There are two defences:
 - `why_repeated` detects a round that draws so many records that its update hardly depends on the
   choice of batches. The daemon then accepts only the group of all members;
 - `MaskedUpdates` remembers a *sketch* (a short summary) of each update that went into a sum. It
-  stops what the first defence cannot detect: a training script that sets its own seed or does not
-  report its batches, and the same job submitted again with other members.
+  stops what the first defence cannot detect: a script that sets its own seed or does not report its
+  batches, and the same job submitted again with other members.
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ REPEATED = (
 def why_repeated(job: Job, *, records: int, drawn: int) -> str:
     """Explain why training a round again would repeat its update. Return '' if it would not.
 
-    `records` is this site's number of records. `drawn` is how many the round has drawn, or 0 if
+    `records` is this peer's number of records. `drawn` is how many the round has drawn, or 0 if
     that is unknown, which also gives ''.
     """
     if job.privacy.active or drawn < MAX_DRAWN_FRACTION * records:

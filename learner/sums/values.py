@@ -1,9 +1,6 @@
-"""Selects the values of a model that go into secure aggregation (a *masked sum*).
+"""Selects the values of a model that go into a secure sum, for learners and the laboratory.
 
-Live peers and simulations both use this module. The *joint model* is the model that all members
-have in common. A *message* is the algorithm's vector for a round: the exchanged values of the
-model, followed by any scalars and gradients. Personal layers, which each peer keeps to itself, and
-frozen weights are not exchanged.
+Personal layers and frozen weights are left out.
 """
 
 from __future__ import annotations
@@ -42,7 +39,7 @@ class JointValues:
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
         if fragments.exact:
-            # Mark the variances in a whole model, and select from the marks as from a model.
+            # Flag the variances in a whole model, and select from the flags as from a model.
             # `parts` gives a view for each tensor.
             flags = torch.zeros(layout.dimension, dtype=torch.bool)
             for entry, part in zip(layout.entries, layout.parts(flags), strict=True):
