@@ -71,9 +71,8 @@ PIECE = 1 << 15
 SKETCH = 127
 WIDE = np.dtype("<i4")  # a word of 32 bits
 NARROW = np.dtype("<i2")  # a word of 16 bits
-# The indices of the sections, and of their exponents and units. WEIGHTS is the section of the
-# model's parameters; it has nothing to do with a member's weight.
-WEIGHTS, BUFFERS, GRADIENTS = range(3)
+# The indices of the sections, and of their exponents and units.
+PARAMETERS, BUFFERS, GRADIENTS = range(3)
 # A product in float32 has a relative error of at most 2**-23. This fraction of a word's range is
 # kept free, so that the error cannot cause an overflow.
 HEADROOM = Fraction(1, 1024)
@@ -88,7 +87,7 @@ class SumFailed(Exception):
 class _Stretch:
     """Adjacent words of one section: either the whole section, or a piece of it."""
 
-    kind: int  # the section: WEIGHTS, BUFFERS or GRADIENTS
+    kind: int  # the section: PARAMETERS, BUFFERS or GRADIENTS
     word: np.dtype[Any]  # the integer type
     place: slice  # where the words are, in bytes; in `Words.stretches`, within one share
     # The indices of the message's values that the words stand for. If there are more words than
@@ -105,7 +104,7 @@ class Words:
     values: int  # the number of values in all sections together
     exact: int = 0  # the number of values in the second section: buffers and scalars
     bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
-    coarse: int = 0  # the number of values in the third section: gradients; 0 without `scaffold`
+    gradient_count: int = 0  # the number of values in the third section; 0 without `scaffold`
     # The number of scalars at the end of the second section. The first scalar is 1 if the member
     # has gradients, and else 0.
     scalars: int = 0
@@ -113,7 +112,7 @@ class Words:
     @property
     def has_gradient_section(self) -> bool:
         """Whether there is a third section, as with the algorithm `scaffold`."""
-        return bool(self.coarse)
+        return bool(self.gradient_count)
 
     @property
     def size_bytes(self) -> int:
@@ -127,10 +126,10 @@ class Words:
     @property
     def sections(self) -> list[_Stretch]:
         """The two or three sections, each with its place in the bytes of the whole message."""
-        parameter_count = self.values - self.exact - self.coarse
+        parameter_count = self.values - self.exact - self.gradient_count
         types_and_counts = [(np.dtype(f"<i{self.bits // 8}"), parameter_count), (WIDE, self.exact)]
         if self.has_gradient_section:
-            types_and_counts.append((NARROW, self.coarse))
+            types_and_counts.append((NARROW, self.gradient_count))
         sections: list[_Stretch] = []
         place = values = slice(0, 0)
         for kind, (word, count) in enumerate(types_and_counts):
@@ -324,7 +323,7 @@ class Update:
         stores sketches to notice when nearly the same update would go into a second sum, which
         could reveal it.
         """
-        parameter_count = self._words.sections[WEIGHTS].values.stop
+        parameter_count = self._words.sections[PARAMETERS].values.stop
         # Pieces are a multiple of SKETCH long, so they can be added up first and folded at the end.
         piece_length = PIECE // SKETCH * SKETCH
         total = np.zeros(piece_length, np.float32)
@@ -370,7 +369,7 @@ def _sums_gradients(group: Sequence[Term]) -> bool:
     The exponents show both, because a section of zeros has MIN_EXPONENT.
     """
     return all(
-        (term.exponents[WEIGHTS] > sums.MIN_EXPONENT)
+        (term.exponents[PARAMETERS] > sums.MIN_EXPONENT)
         == (term.exponents[GRADIENTS] > sums.MIN_EXPONENT)
         for term in group
     )

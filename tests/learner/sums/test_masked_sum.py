@@ -129,7 +129,7 @@ def sum_with_gradients(messages, words):
 @pytest.mark.parametrize("bits", [16, 32])
 @pytest.mark.parametrize("weights", [1, 101, PIECE + 3])
 def test_gradients_have_a_unit_of_their_own(weights, bits):
-    words = Words(2 * weights + 4, exact=4, bits=bits, coarse=weights)
+    words = Words(2 * weights + 4, exact=4, bits=bits, gradient_count=weights)
     messages = np.random.default_rng(2).normal(size=(3, words.values)).astype(np.float32)
     messages[:, -weights:] *= 1e-9
     _, mixed = sum_with_gradients(messages, words)
@@ -140,14 +140,14 @@ def test_gradients_have_a_unit_of_their_own(weights, bits):
 
 def test_a_gradient_below_the_unit_is_not_cancelled():
     messages = np.array([[1, 1, 1, 1, 1e-7 * at] for at in (1, 2, 3)], np.float32)
-    _, mixed = sum_with_gradients(messages, Words(5, exact=1, coarse=2))
+    _, mixed = sum_with_gradients(messages, Words(5, exact=1, gradient_count=2))
     np.testing.assert_array_equal(mixed[:, -1], messages[:, -1])
 
 
 @pytest.mark.parametrize(("third", "are_summed"), [([0, 0, 0], True), ([1, 0, 0], False)])
 def test_gradients_are_summed_only_if_all_members_with_an_update_have_them(third, are_summed):
     messages = np.array([[1, 1, 3], [1, 1, 6], third], np.float32)
-    mean, mixed = sum_with_gradients(messages, Words(3, exact=1, coarse=1, scalars=1))
+    mean, mixed = sum_with_gradients(messages, Words(3, exact=1, gradient_count=1, scalars=1))
     assert mean[-1] == (3 if are_summed else 0)
     if not are_summed:
         np.testing.assert_allclose(mixed[:, -1], 2 / 3 * messages[:, -1], rtol=1e-6)
