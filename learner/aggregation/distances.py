@@ -122,10 +122,10 @@ def combine(weights: Tensor, vectors: Tensor) -> Tensor:
 
 def mean_of(indices: Sequence[int] | Tensor, vectors: Tensor) -> Tensor:
     """The mean of the rows at these indices, a new float32 [d]."""
-    return combine(share(indices, len(vectors)), vectors)
+    return combine(mean_weights(indices, len(vectors)), vectors)
 
 
-def share(indices: Sequence[int] | Tensor, rows: int) -> Tensor:
+def mean_weights(indices: Sequence[int] | Tensor, rows: int) -> Tensor:
     """The weights of the mean over `indices`: float64 [rows], 1 / len(indices) there, else 0."""
     weights = torch.zeros(rows, dtype=torch.float64)
     weights[torch.as_tensor(indices, dtype=torch.long)] = 1 / len(indices)

@@ -13,7 +13,7 @@ from torch import Tensor
 
 from learner import seeds
 from learner.aggregation.aggregator import Aggregator
-from learner.aggregation.distances import combine, gram, norms, share
+from learner.aggregation.distances import combine, gram, mean_weights, norms
 from learner.aggregation.selecting import nearest
 from learner.errors import LearnerError
 
@@ -36,7 +36,9 @@ class NNM(Aggregator):
             )
         # From the squared distances [n, n], the indices of the nearest vectors, [n, n − f].
         neighbours = nearest(gram(vectors).squares, self.f)
-        return combine(torch.stack([share(row, len(vectors)) for row in neighbours]), vectors)
+        return combine(
+            torch.stack([mean_weights(row, len(vectors)) for row in neighbours]), vectors
+        )
 
 
 @dataclass(frozen=True)
@@ -57,7 +59,7 @@ class Bucketing(Aggregator):
         if round:
             random = seeds.generator(self.seed, round, "bucketing")
         order = torch.randperm(len(vectors), generator=random)
-        buckets = [share(bucket, len(vectors)) for bucket in torch.split(order, self.s)]
+        buckets = [mean_weights(bucket, len(vectors)) for bucket in torch.split(order, self.s)]
         return combine(torch.stack(buckets), vectors)
 
 

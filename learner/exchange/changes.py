@@ -24,10 +24,10 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 BLOCK = 1 << 16  # values that share a count in topk
-GROUP = 256  # changes that share one magnitude in sparse
+PER_MAGNITUDE = 256  # the changes that have one magnitude in sparse
 
 
-class Form(Protocol):
+class Encoding(Protocol):
     """A way to write `count` changes among `values` values."""
 
     words: int  # the size of the encoding, in 32-bit words
@@ -56,14 +56,14 @@ class Pairs:
         self.words = self._blocks + count
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Form.write`."""
+        """Encode the changes; see `Encoding.write`."""
         counts = torch.bincount(places // BLOCK, minlength=self._blocks)
         difference_bits = differences.to(torch.bfloat16).view(torch.int16)
         pairs = torch.stack([(places % BLOCK).to(torch.int16), difference_bits], 1)
         return torch.cat([counts.int(), pairs.view(torch.int32)[:, 0]])
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Form.read`."""
+        """Decode the changes; see `Encoding.read`."""
         counts = words[: self._blocks].long()
         pairs = words[self._blocks :]
         pairs = pairs.contiguous().view(torch.int16).view(-1, 2)
@@ -90,7 +90,7 @@ class Signs:
         # floor(log2(values / count)) lower bits give about one change in a block, which makes the
         # code shortest.
         self._low_bits = max(0, (values // count).bit_length() - 1)
-        groups = -(-count // GROUP)
+        groups = -(-count // PER_MAGNITUDE)
         blocks = 1 + (values - 1 >> self._low_bits)
         # The number of bits in each section: the magnitudes, the unary counts of the blocks, the
         # lower bits of the places, and the signs.
@@ -98,16 +98,18 @@ class Signs:
         self.words = -(-sum(self._parts) // 32)
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Form.write`."""
+        """Encode the changes; see `Encoding.write`."""
         unary = torch.zeros(self._parts[1], dtype=torch.bool)
         # Unary code: change number i in block b sets bit b + i.
         unary[(places >> self._low_bits) + torch.arange(self._count)] = True
         # [count, low_bits] of 0 or 1, the least significant bit first.
         lower_bits = places[:, None] >> torch.arange(self._low_bits) & 1
-        # The mean magnitude of each GROUP changes. The last group may be shorter.
-        magnitudes = pad(differences.abs(), (0, -self._count % GROUP)).view(-1, GROUP).sum(1)
-        magnitudes[:-1] /= GROUP
-        magnitudes[-1] /= self._count - GROUP * (len(magnitudes) - 1)
+        # The mean magnitude of each PER_MAGNITUDE changes. The last group may be shorter.
+        magnitudes = (
+            pad(differences.abs(), (0, -self._count % PER_MAGNITUDE)).view(-1, PER_MAGNITUDE).sum(1)
+        )
+        magnitudes[:-1] /= PER_MAGNITUDE
+        magnitudes[-1] /= self._count - PER_MAGNITUDE * (len(magnitudes) - 1)
         bits = torch.cat([unary, lower_bits.flatten().bool(), differences < 0]).numpy()
         written = (
             magnitudes.bfloat16().view(torch.uint8).numpy(),
@@ -117,14 +119,14 @@ class Signs:
         return pad(data, (0, -len(data) % 4)).view(torch.int32)  # fill up the last word
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Form.read`."""
+        """Decode the changes; see `Encoding.read`."""
         data = words.contiguous().view(torch.uint8)
         magnitude_bytes = self._parts[0] // 8
         magnitudes = (
             data[:magnitude_bytes]
             .view(torch.bfloat16)
             .float()
-            .repeat_interleave(GROUP)[: self._count]
+            .repeat_interleave(PER_MAGNITUDE)[: self._count]
         )
         bits = np.unpackbits(
             data[magnitude_bytes:].numpy(), count=sum(self._parts[1:]), bitorder="little"

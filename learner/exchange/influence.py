@@ -35,19 +35,19 @@ from learner.data.dataset import Dataset
 from learner.data.disk.readers import select
 from learner.data.read_ahead import portion_size
 from learner.exchange.evidence import Mean, tail_of_test
-from learner.exchange.interface import Share
+from learner.exchange.interface import WeightedMessage
 from learner.job.settings import Job
 from learner.protocol.messages import HARMS, HELPS, OTHER_CLASSES, UNSURE, Judged
 from learner.training.evaluation import Evaluation, losses
 from learner.training.objective import Objective
 
-SAMPLES = 512  # held-out records that are compared
+MAX_RECORDS = 512  # held-out records that are compared
 KEPT_ROUNDS = 20  # the comparisons that are kept for each neighbour
 MIN_ROUNDS = 3  # the comparisons that are needed before a gain is shown
 # A neighbour is tested after every this many comparisons, because each test uses up a part of the
 # run's error rate.
 TEST_EVERY = 5
-MIN_SAMPLES = 4  # a class with fewer records is not tested separately
+MIN_CLASS_RECORDS = 4  # a class with fewer records is not tested separately
 # The tail on each side of the 95 % confidence interval that the owner sees. This weak test is also
 # enough for the verdict "helps", overall or in one class, because a mistake there blames no peer.
 TAIL = 0.025
@@ -143,7 +143,7 @@ class Influence:
         # weight.
         self._kept: tuple[str, Tensor, float] | None = None
 
-    def keep(self, peer: str, share: Share | None) -> None:
+    def keep(self, peer: str, judged: WeightedMessage | None) -> None:
         """Remember a neighbour's message in the average that has just become the model, for
         `judge`. Remember nothing if this job or this message allows no comparison.
         """
@@ -157,11 +157,11 @@ class Influence:
             algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
         )
         # With the weight 0 the message has no effect, and with 1 nothing remains without it.
-        has_partial_weight = share is not None and 0 < share.weight < 1
+        has_partial_weight = judged is not None and 0 < judged.weight < 1
         self._kept = None
-        if share and has_partial_weight and has_model and can_evaluate:
-            neighbour_model = stacked([share.message], algorithm.fragments.values)
-            self._kept = peer, neighbour_model, share.weight
+        if judged and has_partial_weight and has_model and can_evaluate:
+            neighbour_model = stacked([judged.message], algorithm.fragments.values)
+            self._kept = peer, neighbour_model, judged.weight
 
     def judge(self) -> Judged:
         """Compare the model with and without the message that was kept."""
@@ -205,7 +205,7 @@ class Influence:
             return next(map(self._script_losses, trainer.evaluate(data)), None)
         x = select(data.x_test, rows)
         y = data.y_test[rows]
-        portion = portion_size(x, SAMPLES)
+        portion = portion_size(x, MAX_RECORDS)
         record_losses = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         # Without groups, each record is its own group.
         groups = rows if data.test_groups is None else data.test_groups[rows]
@@ -226,7 +226,7 @@ class Influence:
     def _choose_records(self, count: int) -> Tensor:
         """Choose which of `count` held-out records are compared. The choice is always the same."""
         chosen = torch.randperm(count, generator=torch.Generator().manual_seed(self._job.seed))
-        return chosen[:SAMPLES].sort().values
+        return chosen[:MAX_RECORDS].sort().values
 
 
 def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses | None:
@@ -271,6 +271,6 @@ def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
     if task is None or y is None or groups is None or not task.has_classes:
         return
     for number in torch.unique(y):
-        if (is_of_class := y == number).sum() >= MIN_SAMPLES:
+        if (is_of_class := y == number).sum() >= MIN_CLASS_RECORDS:
             mean = Mean.of(gains[:, is_of_class], groups[is_of_class])
             yield mean.value > mean.bound(TAIL)

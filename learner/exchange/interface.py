@@ -52,7 +52,7 @@ class Average(Generic[Mean]):
 
 
 @dataclass(frozen=True, slots=True)
-class Share:
+class WeightedMessage:
     """A neighbour's contribution to a weighted average."""
 
     message: Vector  # float32 [m]
@@ -66,7 +66,7 @@ class Completed:
     distance: float | None = None  # how far the models were apart, relative to their norm
     weights: Mapping[str, float] | None = None  # the final weight of each sender
     rejected: tuple[str, ...] = ()  # the senders of invalid messages
-    judged: Share | None = None  # the contribution of the sender that `Mix.judged` names
+    judged: WeightedMessage | None = None  # the contribution of the sender that `Mix.judged` names
     payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
 
 

@@ -55,9 +55,9 @@ class JointModel:
     """One member's part in the joint rounds of `dpsgd` or `scaffold`."""
 
     def __init__(self, algorithm: Algorithm) -> None:
-        self.round = joint_round_of(algorithm)  # does the arithmetic; not a round number
+        self.arithmetic = joint_round_of(algorithm)
         self._algorithm = algorithm
-        self._count = self.round.weight_count  # the number of exchanged weights
+        self._count = self.arithmetic.weight_count  # the number of exchanged weights
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._digested: Tensor | None = None
@@ -67,7 +67,7 @@ class JointModel:
     @cached_property
     def code(self) -> MessageCode:
         """Encodes and decodes the messages."""
-        return MessageCode(self.round)
+        return MessageCode(self.arithmetic)
 
     def on_model_replaced(self) -> None:
         """A new model, like the initial one, may be the same at all members."""
@@ -101,7 +101,7 @@ class JointModel:
 
     def take_in(self, mean: JointMean, round: int) -> None:
         """Complete a round: update the joint model and this peer's model from the members' mean."""
-        self.round.apply_joint(mean, round)
+        self.arithmetic.apply_joint(mean, round)
         self._digested = None
         self._has_start = True
         self._may_be_shared = isinstance(mean, _JointMean)
@@ -139,11 +139,11 @@ class JointModel:
         """
         state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
         self._ensure_start()
-        old_reference = self.round.reference()
+        old_reference = self.arithmetic.reference()
         remainder = self.remainder()
-        self.round.use_state(state)
-        new_reference = self.round.reference()
-        for block in self.round.blocks:
+        self.arithmetic.use_state(state)
+        new_reference = self.arithmetic.reference()
+        for block in self.arithmetic.blocks:
             move = new_reference.values(block) - old_reference.values(block)
             kernels.add_scaled(remainder[block.part], move, 1 - command.own_share)
         self._algorithm.memory[REMAINDER] = torch.from_numpy(remainder)[None]
@@ -155,7 +155,7 @@ class JointModel:
             return None
         weights = self.code.weights_in(message)
         bounds = self._bounds_of(weights)
-        reference = self.round.reference()
+        reference = self.arithmetic.reference()
         remainder = self.remainder()
 
         def change(block: Block) -> Floats:
@@ -174,7 +174,7 @@ class JointModel:
 
     def _bounds_of(self, weights: Read) -> Floats:
         """Compute `Message.bounds`."""
-        blocks = self.round.blocks
+        blocks = self.arithmetic.blocks
         start = self.start
         bounds = blocks.map(lambda block: kernels.bounds_of(weights(block), start[block.part]))
         low, _, is_held = blocks.by_tensor(numpy.minimum, bounds).T
@@ -184,13 +184,13 @@ class JointModel:
     @property
     def start(self) -> Floats:
         """The joint weights, [w]."""
-        return self.round.blocks.array(self._algorithm.memory[START])
+        return self.arithmetic.blocks.array(self._algorithm.memory[START])
 
     def remainder(self) -> Floats:
         """Return what compression has left out of this peer's earlier messages, [w]."""
         memory = self._algorithm.memory
         if REMAINDER in memory:
-            return self.round.blocks.array(memory[REMAINDER])
+            return self.arithmetic.blocks.array(memory[REMAINDER])
         return numpy.zeros(self._count, numpy.float32)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
@@ -213,10 +213,10 @@ class JointModel:
 
     def _sample_of(self, message: Message) -> Tensor:
         """Return a sample of the sender's weights, as its message shows them."""
-        blocks = self.round.blocks.sample(SAMPLED_VALUES // BLOCK_VALUES, BLOCK_VALUES)
+        blocks = self.arithmetic.blocks.sample(SAMPLED_VALUES // BLOCK_VALUES, BLOCK_VALUES)
         if not isinstance(message.weights, Decoded):
             return torch.cat([message.weights[block.part] for block in blocks])
-        reference = self.round.reference()
+        reference = self.arithmetic.reference()
         parts = [reference.values(block) + message.changes.values(block) for block in blocks]
         return torch.from_numpy(numpy.concatenate(parts))
 
@@ -226,7 +226,7 @@ class JointModel:
             return message.whole
         algorithm = self._algorithm
         model = take(algorithm.x.cpu(), algorithm.exchanged_ranges)[0].numpy()
-        for block in self.round.blocks:
+        for block in self.arithmetic.blocks:
             changes = ((share, term.changes.values(block)) for share, term in mean.terms)
             model[block.part] += message.changes.values(block) - weighted_sum(changes, block.size)
         # The buffers, such as BatchNorm statistics, follow the weights. They are the sender's own.
@@ -251,7 +251,7 @@ class _JointMean(Mean):
         self.is_new_model = ends_split or not self.is_of_changes
         if self.is_of_changes:
             self.remainder = joint.remainder()
-            self._reference = joint.round.reference()
+            self._reference = joint.arithmetic.reference()
             bounds = numpy.array([message.bounds for _, message in self.terms])
             self._low = bounds[:, LOW].min(0).tolist()
             self._high = bounds[:, HIGH].max(0).tolist()
@@ -286,7 +286,7 @@ class _JointMean(Mean):
                 message.changes.add_to(weights, block, share, reference)
 
         # The sum has errors of compression and of rounding. Restore what holds at all members.
-        if any(message.changes.has_marks(block) for _, message in self.terms):
+        if any(message.changes.has_zeroed(block) for _, message in self.terms):
             models = [
                 start if is_held else reference + message.changes.values(block, reference)
                 for (_, message), is_held in terms

@@ -85,9 +85,9 @@ class Decoded:
         unit = self.units[block.tensor]
         kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, reference, share)
 
-    def has_marks(self, block: Block) -> bool:
+    def has_zeroed(self, block: Block) -> bool:
         """Whether a weight of the block has become zero."""
-        return kernels.has_marks(self.streams[block.index][1])
+        return kernels.has_zeroed(self.streams[block.index][1])
 
 
 class LevelCode:

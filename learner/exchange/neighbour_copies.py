@@ -48,7 +48,7 @@ class NeighbourCopies:
 
     def __init__(self, joint: JointModel) -> None:
         self._joint = joint  # runs the rest of a round, also without a joint model
-        self._count = joint.round.weight_count  # k, the number of exchanged weights
+        self._count = joint.arithmetic.weight_count  # k, the number of exchanged weights
         self._copies: dict[str, _Copy] = {}  # by sender
 
     @property
@@ -89,7 +89,7 @@ class NeighbourCopies:
         mean = _MeanOfCopies(messages, weights, copies, me=own.sender, code=self._joint.code)
 
         def model_of(sender: str) -> Tensor | None:
-            buffers = mean.valid[sender].exact[: self._joint.round.algorithm.fragments.exact]
+            buffers = mean.valid[sender].exact[: self._joint.arithmetic.algorithm.fragments.exact]
             if sender not in copies:
                 return None
             return torch.from_numpy(numpy.concatenate([copies[sender].weights, buffers]))
@@ -106,7 +106,7 @@ class NeighbourCopies:
         if copy is not None and copy.name == name:
             return copy
         if name and name == self._joint.digest:
-            return _Copy(self._copy_of(self._joint.round.reference().values), name)
+            return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
     def _updated(self, sent: Arrival, message: Message) -> _Copy | None:
@@ -127,12 +127,14 @@ class NeighbourCopies:
             weights = copy.weights[block.part]
             weights += message.changes.values(block, weights)
 
-        self._joint.round.blocks.map(add_changes)
+        self._joint.arithmetic.blocks.map(add_changes)
         return _Copy(copy.weights, name)
 
     def _copy_of(self, read: Read) -> Floats:
         weights = numpy.empty(self._count, numpy.float32)
-        self._joint.round.blocks.map(lambda block: numpy.copyto(weights[block.part], read(block)))
+        self._joint.arithmetic.blocks.map(
+            lambda block: numpy.copyto(weights[block.part], read(block))
+        )
         return weights
 
 

@@ -27,7 +27,14 @@ from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
 from learner.exchange.copies import Copies
-from learner.exchange.interface import NO_PAYLOAD, Answer, Arrival, Average, Completed, Share
+from learner.exchange.interface import (
+    NO_PAYLOAD,
+    Answer,
+    Arrival,
+    Average,
+    Completed,
+    WeightedMessage,
+)
 from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
 from learner.exchange.neighbour_copies import NeighbourCopies
@@ -263,5 +270,5 @@ def _completed(command: Mix, average: Average[object], reply: memoryview) -> Com
     weights = average.weights or {other.sender: other.weight for other in command.others}
     is_judged = command.judged in weights and command.judged not in average.rejected
     model = average.model_of(command.judged) if is_judged else None
-    share = None if model is None else Share(model, weights[command.judged])
-    return Completed(average.distance, average.weights, average.rejected, share, reply)
+    judged = None if model is None else WeightedMessage(model, weights[command.judged])
+    return Completed(average.distance, average.weights, average.rejected, judged, reply)

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-from learner.exchange.changes import Form, Pairs, Signs
+from learner.exchange.changes import Encoding, Pairs, Signs
 
 # How much two neighbours mix a value, in total, while neither sends it. Without this, a difference
 # between values that no longer change would remain. Measured on the digits: for topk, 1 is less
@@ -59,9 +59,10 @@ class TopK:
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
         # The small step size, for values that neither of two neighbours has sent in this round.
         self._old_step = OLD_STEP[wire] * fraction
-        form = Signs if wire == "sparse" else Pairs
-        self._form: Form = form(self.compared, self._count)
-        self._sizes = [exact, self._form.words]  # the words of the exact values, and of the top k
+        encoding = Signs if wire == "sparse" else Pairs
+        self._encoding: Encoding = encoding(self.compared, self._count)
+        # The words of the exact values, and of the top k.
+        self._sizes = [exact, self._encoding.words]
 
     @property
     def changes_bytes(self) -> int:
@@ -88,7 +89,7 @@ class TopK:
         not finite."""
         exact, words = torch.split(changes, self._sizes)
         exact = exact.contiguous().view(torch.float32)
-        decoded = self._form.read(words)
+        decoded = self._encoding.read(words)
         if decoded is None or not bool(exact.isfinite().all()):
             return False
         places, differences = decoded
@@ -139,4 +140,4 @@ class TopK:
         differences = (message - copy)[: self.compared]
         places = differences.abs().topk(self._count, sorted=False).indices.sort().values
         exact = message[self.compared :].contiguous().view(torch.int32)
-        return torch.cat([exact, self._form.write(places, differences[places])])
+        return torch.cat([exact, self._encoding.write(places, differences[places])])

@@ -23,7 +23,7 @@ LANES = 256  # a sum has so many partial sums, whatever the width of the process
 
 # The code of `learner.exchange.level_code`, which explains levels, quads and escapes.
 MAX_LEVEL = 127
-MARK = -128
+ZEROED = -128
 ESCAPE = 2
 WORD_LEVELS = 32  # in the 64 bits that are searched for escapes at once
 
@@ -114,9 +114,9 @@ def quantize(
             level = numpy.floor(abs(value) * inverse_step - round_up[i]) + float32(1)
             level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
             level = -level if value < ZERO else level
-            is_marked = (weights[i] == ZERO) & (value != ZERO)
-            levels[i] = int32(float32(MARK) if is_marked else level)
-            level = ZERO if is_marked else level
+            is_zeroed = (weights[i] == ZERO) & (value != ZERO)
+            levels[i] = int32(float32(ZEROED) if is_zeroed else level)
+            level = ZERO if is_zeroed else level
             products[lane] += level * value
             squares[lane] += level * level
     return levels, _total(products), _total(squares)
@@ -172,11 +172,11 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
 
 
 @kernel
-def has_marks(escaped: Levels) -> bool:
-    """Whether a level is MARK."""
+def has_zeroed(escaped: Levels) -> bool:
+    """Whether a level is ZEROED."""
     is_found = False
     for i in range(len(escaped)):
-        is_found |= escaped[i] == MARK
+        is_found |= escaped[i] == ZEROED
     return is_found
 
 
@@ -202,9 +202,11 @@ def add_decoded(
             levels[_first_place(escapes, i)] = escaped[uint64(count)]
             escapes &= escapes - uint64(1)
             count += 1
-    if has_marks(escaped):
+    if has_zeroed(escaped):
         for i in range(len(total)):
-            total[i] += (-reference[i] if levels[i] == MARK else float32(levels[i]) * unit) * share
+            total[i] += (
+                -reference[i] if levels[i] == ZEROED else float32(levels[i]) * unit
+            ) * share
     else:
         for i in range(len(total)):
             total[i] += float32(levels[i]) * unit * share

@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from learner.exchange.changes import GROUP, Signs
+from learner.exchange.changes import PER_MAGNITUDE, Signs
 
 pytestmark = pytest.mark.quick
 
@@ -25,8 +25,8 @@ def test_places_and_signs_arrive_with_the_mean_size_of_their_group(values, share
     found, arrived = form.read(words)
     assert torch.equal(found, places)
     assert torch.equal(arrived.sign(), differences.sign())
-    for start in range(0, count, GROUP):
-        group = slice(start, start + GROUP)
+    for start in range(0, count, PER_MAGNITUDE):
+        group = slice(start, start + PER_MAGNITUDE)
         sent, mean = arrived[group].abs(), float(differences[group].abs().mean())
         assert torch.allclose(sent, torch.tensor(mean), rtol=0.01)
 

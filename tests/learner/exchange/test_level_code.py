@@ -73,7 +73,7 @@ def test_a_weight_that_has_become_zero_arrives_as_zero():
     code = LevelCode(blocks)
     decoded = code.decode(code.encode(by_block(weights - base), 2, weights=by_block(weights))[0])
     arrived = base.numpy() + decoded.values(block, base.numpy())
-    assert decoded.has_marks(block)
+    assert decoded.has_zeroed(block)
     assert np.flatnonzero(arrived == 0).tolist() == [7, 999]
 
 

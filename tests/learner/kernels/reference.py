@@ -29,9 +29,9 @@ def bounds_of(weights, start):
 
 def quantize(values, weights, inverse_step, round_up):
     rounded = (np.floor(abs(values) * inverse_step - round_up) + 1).clip(max=127) * np.sign(values)
-    is_marked = (weights == 0) & (values != 0)
-    rounded[is_marked] = 0
-    levels = np.pad(np.where(is_marked, -128, rounded), (0, -len(values) % 32)).astype("i1")
+    is_zeroed = (weights == 0) & (values != 0)
+    rounded[is_zeroed] = 0
+    levels = np.pad(np.where(is_zeroed, -128, rounded), (0, -len(values) % 32)).astype("i1")
     return levels, total(rounded * values), total(rounded * rounded)
 
 

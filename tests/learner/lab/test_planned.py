@@ -145,7 +145,7 @@ def messages_of(peers, edit=lambda x: None):
     for model, group in zip(models, peers.peer_batches, strict=True):
         model.before_steps(is_planned=True)
         group.trainer.begin(1)
-        message = first_row(model.round.snapshot(1))[:].clone()
+        message = first_row(model.arithmetic.snapshot(1))[:].clone()
         edit(message)
         group.trainer.put(message[None], (slice(0, WEIGHTS),))
         messages.append(message)
@@ -306,7 +306,7 @@ def test_memory_of_another_size_reaches_no_kernel(planned, name):
     memory["beta"] += 0.5
     model = JointModel(peers.peer_batches[0])
     with pytest.raises(LearnerError):
-        model.round.reference(), model.round.tracker(), model.remainder()
+        model.arithmetic.reference(), model.arithmetic.tracker(), model.remainder()
 
 
 @pytest.mark.parametrize("scalars", [(1e6, 0.0), (1.0, 1000.0), (1.0, -80.0)])
