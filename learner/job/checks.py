@@ -26,11 +26,9 @@ if TYPE_CHECKING:
 WITHOUT_CLASSES = ("iid", "contiguous", "quantity", "none")
 
 
-def gives_classes(source: str) -> bool:
-    """Whether a data source always has classes, so that no other `data.target` is possible. In this
-    function, `source` is the setting `data.source`.
-    """
-    return not is_code_reference(source) and source.partition(":")[0] not in ("npz", "csv")
+def gives_classes(name: str) -> bool:
+    """Whether this data source always has classes, so that no other `data.target` is possible."""
+    return not is_code_reference(name) and name.partition(":")[0] not in ("npz", "csv")
 
 
 def check_data(job: Job, source: str) -> list[Problem]:

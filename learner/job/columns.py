@@ -254,12 +254,12 @@ def _is_cell(value: object) -> bool:
     return type(value) in (str, int, float)
 
 
-def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
+def read(entries: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
     """The columns of a job's table `data.columns`, in the order of their names. Raises
     SchemaError."""
     columns: dict[str, Column] = {}
     problems: list[Problem] = []
-    for name, entry in sorted(table.items()):
+    for name, entry in sorted(entries.items()):
         if len(problems) > MAX_PROBLEMS:
             break
         key = f"data.columns.{name}"
@@ -355,25 +355,25 @@ def _input_mistake(column: Column) -> str:
     return ""
 
 
-def later_than(version: int, table: Mapping[str, Any]) -> list[str]:
+def later_than(version: int, entries: Mapping[str, Any]) -> list[str]:
     """List the features in a job's `data.columns` that peers of this protocol version do not know,
     as phrases for a message. A feature is a key of `Column`, or a single value of a key.
     """
     later = []
     for key in sorted(declared(Column), key=lambda key: key.name):
-        used = [entry[key.name] for entry in table.values() if key.name in entry]
+        used = [entry[key.name] for entry in entries.values() if key.name in entry]
         if used and key.since > version:
             later.append(f"a column with {key.name}")
         values = (value for value, since in key.values_since.items() if since > version)
         later += [f'a column of {key.name} "{value}"' for value in values if value in used]
-    if version < 18 and any(entry.get("spread") == 0 for entry in table.values()):
+    if version < 18 and any(entry.get("spread") == 0 for entry in entries.values()):
         later.append("a column with spread = 0")
     return later
 
 
-def group_column(table: Mapping[str, Any]) -> str:
+def group_column(entries: Mapping[str, Any]) -> str:
     """The name of the column of kind group in a job's `data.columns`, or ''."""
-    return next((name for name, entry in table.items() if entry.get("kind") == "group"), "")
+    return next((name for name, entry in entries.items() if entry.get("kind") == "group"), "")
 
 
 def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
@@ -396,10 +396,10 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
     raise ValueError(f"several columns can be predicted if {possible}")
 
 
-def target_given_by(table: Any) -> dict[str, str]:
+def target_given_by(entries: Any) -> dict[str, str]:
     """Return the setting `data.target` that follows from the columns; {} if they are wrong."""
     try:
-        return {"target": tasks_for(read(table))[0].name}
+        return {"target": tasks_for(read(entries))[0].name}
     except (SchemaError, ValueError, AttributeError):
         return {}
 

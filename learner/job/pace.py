@@ -13,8 +13,8 @@ learning rates. So a peer does as much of the scaling as it can by adjusting its
 Rules kept here:
 - the effective steps are the harmonic mean of the paces, so the peers' scales are 1 on average.
   FedNova's arithmetic mean would stretch the mean update beyond what any peer has tried;
-- they are also limited so that the slowest peer stretches its update by at most PLANNED_SCALE. A
-  peer that is slower than it announced stretches by at most MAX_SCALE, whatever the others claim,
+- they are also limited so that the slowest peer stretches its update by at most MAX_EXPECTED_SCALE.
+  A peer that is slower than it announced stretches by at most MAX_SCALE, whatever the others claim,
   and so has less influence;
 - a pace names the round from which it counts, so a peer that gets it early does not use it early;
 - a pace that is not repeated expires, so a peer that has left or pauses does not slow the others.
@@ -32,8 +32,8 @@ from statistics import median_high, median_low
 
 # A step that would just reach a minimum stays stable with up to twice the learning rate. So does an
 # update that is stretched to twice its length. A slow peer does both, so MAX_SCALE is 2 × 2.
-# PLANNED_SCALE leaves room for a varying number of steps.
-PLANNED_SCALE = 3.0
+# MAX_EXPECTED_SCALE leaves room for a varying number of steps.
+MAX_EXPECTED_SCALE = 3.0
 MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # the smallest factor of the learning rate, so that steps are not lost to rounding
 MAX_STEPS = 10**8  # in one round; a larger claim is not believed
@@ -150,7 +150,7 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
     )
     slowest_effect = min(site_effect for site_effect, _ in effects)
     # The last factor keeps a rounding error from costing a whole step.
-    max_effect = min(harmonic_mean, PLANNED_SCALE * slowest_effect) * (1 + 1e-9)
+    max_effect = min(harmonic_mean, MAX_EXPECTED_SCALE * slowest_effect) * (1 + 1e-9)
     # Find the largest number of steps whose effect stays within that limit.
     counts = range(1, max(steps for steps, _ in known) + 1)
     fitting = bisect.bisect_right(counts, max_effect, key=lambda steps: effect(steps, momentum))

@@ -93,7 +93,7 @@ def unpack(
         parts = loans.receive(notes, memoryview(body), taken or descriptors)
     finally:
         close_all(taken)
-    if all(place == IN_FRAME for place, _ in notes.parts):
+    if all(route == IN_FRAME for route, _ in notes.parts):
         return message, body
     return message, parts[0] if len(parts) == 1 else tuple(parts)
 

@@ -67,7 +67,7 @@ class Loans:
 
     def has_to_copy(self, parts: Sequence[memoryview]) -> bool:
         """Whether `send` copies one of these parts, which takes time."""
-        return any(self._place(part) == GIVEN for part in parts)
+        return any(self._route(part) == GIVEN for part in parts)
 
     def send(self, parts: Sequence[memoryview]) -> tuple[Notes, list[memoryview], list[int]]:
         """Prepare the parts of the next frame.
@@ -75,22 +75,22 @@ class Loans:
         Returns the frame's notes, the parts to copy into the frame, and the descriptors to send,
         which the caller closes. Raises OSError without enough memory; the channel is then unusable.
         """
-        places: list[tuple[int, int]] = []
+        routes: list[tuple[int, int]] = []
         in_frame: list[memoryview] = []
         descriptors: list[int] = []
         try:
             for part in parts:
-                place = self._place(part)
-                if place in (GIVEN, FIRST_LENT) and len(descriptors) == MAX_DESCRIPTORS:
-                    place = IN_FRAME
-                if place == IN_FRAME:
+                route = self._route(part)
+                if route in (GIVEN, FIRST_LENT) and len(descriptors) == MAX_DESCRIPTORS:
+                    route = IN_FRAME
+                if route == IN_FRAME:
                     in_frame.append(part)
-                    places.append((place, part.nbytes))
-                elif place == GIVEN:
+                    routes.append((route, part.nbytes))
+                elif route == GIVEN:
                     descriptors.append(_descriptor_to_give(part))
-                    places.append((place, part.nbytes))
+                    routes.append((route, part.nbytes))
                 else:
-                    places.append((place, self._lend(part, place, descriptors)))
+                    routes.append((route, self._lend(part, route, descriptors)))
         except BaseException:
             close_all(descriptors)
             raise
@@ -99,7 +99,7 @@ class Loans:
         closed = [number for number, segment in self._known.items() if segment.descriptor is None]
         for number in closed:
             del self._known[number]
-        return Notes(places, returned, closed), in_frame, descriptors
+        return Notes(routes, returned, closed), in_frame, descriptors
 
     def receive(
         self, notes: Notes, in_frame: memoryview, descriptors: Sequence[int]
@@ -113,13 +113,13 @@ class Loans:
         try:
             # `number` is a size for IN_FRAME and GIVEN, and otherwise a segment's number. The
             # descriptors are in the order of the parts that need one.
-            for place, number in notes.parts:
-                if place == IN_FRAME:
+            for route, number in notes.parts:
+                if route == IN_FRAME:
                     parts.append(in_frame[:number])
                     in_frame = in_frame[number:]
                 else:
-                    parts.append(self._shared_part(place, number, next_descriptors))
-                if place in (IN_FRAME, GIVEN) and len(parts[-1]) != number:
+                    parts.append(self._shared_part(route, number, next_descriptors))
+                if route in (IN_FRAME, GIVEN) and len(parts[-1]) != number:
                     raise ValueError(f"a part of {len(parts[-1])} bytes instead of {number}")
             # Each return ends one loan. Without its last view, a segment goes back to its pool.
             for number in notes.returned:
@@ -138,7 +138,7 @@ class Loans:
         self._lent = {}
         self._mapped = {}
 
-    def _place(self, part: memoryview) -> int:
+    def _route(self, part: memoryview) -> int:
         """Decide how a part travels: IN_FRAME, GIVEN, FIRST_LENT, LENT or SHOWN."""
         if part.nbytes < SHARED_BYTES:
             return IN_FRAME
@@ -152,28 +152,28 @@ class Loans:
             return LENT
         return FIRST_LENT if len(self._known) < MAX_MAPPED else GIVEN
 
-    def _lend(self, part: memoryview, place: int, descriptors: list[int]) -> int:
+    def _lend(self, part: memoryview, route: int, descriptors: list[int]) -> int:
         """Record a part that travels as FIRST_LENT, LENT or SHOWN, and return its segment's number.
         A first loan adds its descriptor to `descriptors`.
         """
         segment = segment_of(part)
         assert segment is not None
-        if place == FIRST_LENT:
+        if route == FIRST_LENT:
             assert segment.descriptor is not None
             descriptors.append(os.dup(segment.descriptor))
             self._known[segment.number] = segment
-        if place != SHOWN:
+        if route != SHOWN:
             # This view keeps the segment out of its pool until the borrower returns it.
             self._lent.setdefault(segment.number, []).append(part)
         return segment.number
 
-    def _shared_part(self, place: int, number: int, descriptors: Iterator[int]) -> memoryview:
+    def _shared_part(self, route: int, number: int, descriptors: Iterator[int]) -> memoryview:
         """Return a view of a received part that is in shared memory."""
-        if place == SHOWN:
+        if route == SHOWN:
             return self._lent[number][-1]
-        if place == GIVEN:
+        if route == GIVEN:
             return memoryview(mmap.mmap(next(descriptors), 0))
-        if place == FIRST_LENT:
+        if route == FIRST_LENT:
             if len(self._mapped) == MAX_MAPPED:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
             self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)

@@ -3,9 +3,9 @@
 import pytest
 
 from learner.job.pace import (
+    MAX_EXPECTED_SCALE,
     MAX_SCALE,
     MAX_STEPS,
-    PLANNED_SCALE,
     OwnPace,
     Pace,
     carried,
@@ -52,7 +52,7 @@ def test_a_round_counts_as_the_harmonic_mean_within_reach_of_the_slowest_site(st
 def test_the_joint_change_is_never_stretched(steps, weights, momentum):
     effective = agreed(steps, weights, momentum)
     scales = [scale(one, effective, momentum) for one in steps]
-    assert max(scales) <= PLANNED_SCALE + 1e-6
+    assert max(scales) <= MAX_EXPECTED_SCALE + 1e-6
     assert sum(s * w for s, w in zip(scales, weights, strict=True)) <= sum(weights) + 1e-6
 
 
