@@ -56,12 +56,12 @@ def add_within(out, base, low, high):
     out[:] = (out + base).clip(low, high)
 
 
-def base_of(start, momentum, beta):
+def reference_of(start, momentum, beta):
     return start + wide(narrow(wide(momentum) * beta))
 
 
 def change_of(weights, remainder, *terms):
-    return weights + remainder * (weights != 0) - base_of(*terms)
+    return weights + remainder * (weights != 0) - reference_of(*terms)
 
 
 def keep_change(weights, remainder, base):

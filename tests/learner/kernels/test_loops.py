@@ -35,7 +35,7 @@ def test_each_kernel_has_the_bits_of_the_reference(size):
         ("add_decoded", first, *reference.pack(levels.clip(-127)), F(0.3), third, F(0.7)),
         ("add_scaled", first, second, F(0.3)),
         ("add_within", first, second, F(-0.3), F(2)),
-        ("base_of", first, halves[1], F(0.75)),
+        ("reference_of", first, halves[1], F(0.75)),
         ("change_of", first, second, third, halves[0], F(0.75)),
         ("keep_change", first, second, third),
         ("tracker_of", first, halves[1], F(0.9)),
