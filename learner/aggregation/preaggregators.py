@@ -1,9 +1,4 @@
-"""Pre-aggregators of the library ByzFL. They transform the neighbours' vectors before a
-Byzantine-robust aggregator combines them: float32 [n, d] → [m, d]. The parameter f is the number of
-vectors that may be Byzantine.
-
-`of` computes a rule's result. Means of rows are one matrix product: `share(indices, n)` gives the n
-weights of the mean over these rows, and `combine` multiplies such weights with the vectors.
+"""The pre-aggregators of ByzFL: float32 [n, d] → [m, d].
 
 Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d].
 They set `is_in_place`, so that `Aggregator` gives them a copy unless its caller allows `overwrite`.
@@ -18,7 +13,7 @@ from torch import Tensor
 
 from learner import seeds
 from learner.aggregation.aggregator import Aggregator
-from learner.aggregation.distances import combine, gram, norms, share
+from learner.aggregation.distances import combine, gram, mean_weights, norms
 from learner.aggregation.selecting import nearest
 from learner.errors import LearnerError
 
@@ -41,7 +36,9 @@ class NNM(Aggregator):
             )
         # From the squared distances [n, n], the indices of the nearest vectors, [n, n − f].
         neighbours = nearest(gram(vectors).squares, self.f)
-        return combine(torch.stack([share(row, len(vectors)) for row in neighbours]), vectors)
+        return combine(
+            torch.stack([mean_weights(row, len(vectors)) for row in neighbours]), vectors
+        )
 
 
 @dataclass(frozen=True)
@@ -62,7 +59,7 @@ class Bucketing(Aggregator):
         if round:
             random = seeds.generator(self.seed, round, "bucketing")
         order = torch.randperm(len(vectors), generator=random)
-        buckets = [share(bucket, len(vectors)) for bucket in torch.split(order, self.s)]
+        buckets = [mean_weights(bucket, len(vectors)) for bucket in torch.split(order, self.s)]
         return combine(torch.stack(buckets), vectors)
 
 

@@ -1,8 +1,7 @@
 """Encodes the largest changes of a model compactly, for top-k compression (`top_k`).
 
-A *change* is a *place*, which is an index into the flat vector, and the difference at that index.
-Places are sorted. An encoding is a vector of 32-bit *words*. The setting `gossip.wire` selects one
-of two encodings.
+A change is a place and the difference there. Places are sorted. The setting `gossip.wire` selects
+one of two encodings.
 
 With `topk` (class `Pairs`), a change takes 32 bits. The encoding has the number of changes in each
 block of 65,536 values, and then for each change its place in the block (uint16) and the difference
@@ -11,8 +10,8 @@ block of 65,536 values, and then for each change its place in the block (uint16)
 With `sparse` (class `Signs`), a change takes about 6 bits if a tenth of the values is sent, and 10
 bits with a hundredth. The places have the Elias-Fano code: the lower bits of each place are written
 out, and the higher bits are given as the number of changes in each block, in unary. Only the sign
-of a difference is sent. Its magnitude is the mean over GROUP changes, a bfloat16. The rounding
-error is not lost: it remains as a difference to the neighbours' copy, and is sent later.
+of a difference is sent. Its magnitude is the mean over 256 changes, a bfloat16. The rounding error
+is not lost: it remains as a difference to the public copy, and is sent later.
 """
 
 from __future__ import annotations
@@ -25,10 +24,10 @@ from torch import Tensor
 from torch.nn.functional import pad
 
 BLOCK = 1 << 16  # values that share a count in topk
-GROUP = 256  # changes that share one magnitude in sparse
+PER_MAGNITUDE = 256  # the changes that have one magnitude in sparse
 
 
-class Form(Protocol):
+class Encoding(Protocol):
     """A way to write `count` changes among `values` values."""
 
     words: int  # the size of the encoding, in 32-bit words
@@ -57,14 +56,14 @@ class Pairs:
         self.words = self._blocks + count
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Form.write`."""
+        """Encode the changes; see `Encoding.write`."""
         counts = torch.bincount(places // BLOCK, minlength=self._blocks)
         difference_bits = differences.to(torch.bfloat16).view(torch.int16)
         pairs = torch.stack([(places % BLOCK).to(torch.int16), difference_bits], 1)
         return torch.cat([counts.int(), pairs.view(torch.int32)[:, 0]])
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Form.read`."""
+        """Decode the changes; see `Encoding.read`."""
         counts = words[: self._blocks].long()
         pairs = words[self._blocks :]
         pairs = pairs.contiguous().view(torch.int16).view(-1, 2)
@@ -91,7 +90,7 @@ class Signs:
         # floor(log2(values / count)) lower bits give about one change in a block, which makes the
         # code shortest.
         self._low_bits = max(0, (values // count).bit_length() - 1)
-        groups = -(-count // GROUP)
+        groups = -(-count // PER_MAGNITUDE)
         blocks = 1 + (values - 1 >> self._low_bits)
         # The number of bits in each section: the magnitudes, the unary counts of the blocks, the
         # lower bits of the places, and the signs.
@@ -99,16 +98,18 @@ class Signs:
         self.words = -(-sum(self._parts) // 32)
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
-        """Encode the changes; see `Form.write`."""
+        """Encode the changes; see `Encoding.write`."""
         unary = torch.zeros(self._parts[1], dtype=torch.bool)
         # Unary code: change number i in block b sets bit b + i.
         unary[(places >> self._low_bits) + torch.arange(self._count)] = True
         # [count, low_bits] of 0 or 1, the least significant bit first.
         lower_bits = places[:, None] >> torch.arange(self._low_bits) & 1
-        # The mean magnitude of each GROUP changes. The last group may be shorter.
-        magnitudes = pad(differences.abs(), (0, -self._count % GROUP)).view(-1, GROUP).sum(1)
-        magnitudes[:-1] /= GROUP
-        magnitudes[-1] /= self._count - GROUP * (len(magnitudes) - 1)
+        # The mean magnitude of each PER_MAGNITUDE changes. The last group may be shorter.
+        magnitudes = (
+            pad(differences.abs(), (0, -self._count % PER_MAGNITUDE)).view(-1, PER_MAGNITUDE).sum(1)
+        )
+        magnitudes[:-1] /= PER_MAGNITUDE
+        magnitudes[-1] /= self._count - PER_MAGNITUDE * (len(magnitudes) - 1)
         bits = torch.cat([unary, lower_bits.flatten().bool(), differences < 0]).numpy()
         written = (
             magnitudes.bfloat16().view(torch.uint8).numpy(),
@@ -118,14 +119,14 @@ class Signs:
         return pad(data, (0, -len(data) % 4)).view(torch.int32)  # fill up the last word
 
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
-        """Decode the changes; see `Form.read`."""
+        """Decode the changes; see `Encoding.read`."""
         data = words.contiguous().view(torch.uint8)
         magnitude_bytes = self._parts[0] // 8
         magnitudes = (
             data[:magnitude_bytes]
             .view(torch.bfloat16)
             .float()
-            .repeat_interleave(GROUP)[: self._count]
+            .repeat_interleave(PER_MAGNITUDE)[: self._count]
         )
         bits = np.unpackbits(
             data[magnitude_bytes:].numpy(), count=sum(self._parts[1:]), bitorder="little"

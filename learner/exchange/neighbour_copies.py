@@ -1,8 +1,4 @@
-"""Compressed gossip for slow networks in which each peer averages only with its neighbours.
-
-`learner.exchange.peer` calls this module when the peers do not all exchange with each other, and
-so cannot keep one *joint model*. The *base* of a joint model is the weights from which changes are
-measured. A *whole* message is an uncompressed one.
+"""Compressed gossip for peers that mix only with their neighbours, and so keep no joint model.
 
 Theory of operation. A peer and all its neighbours keep a *copy* of that peer's weights. The peer's
 message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
@@ -14,8 +10,8 @@ model.
 Rules kept here:
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
   its partners have reported the same name for its copy, and otherwise its whole message;
-- the base of a joint model, such as the initial weights, can stand for any copy whose name is the
-  base's digest;
+- the reference of a joint model, such as the initial weights, can stand for any copy whose name is
+  the reference's digest;
 - only the copies of the last round's senders are kept. Any other copy has missed a message.
 """
 
@@ -52,7 +48,7 @@ class NeighbourCopies:
 
     def __init__(self, joint: JointModel) -> None:
         self._joint = joint  # runs the rest of a round, also without a joint model
-        self._count = joint.round.weight_count  # k, the number of exchanged weights
+        self._count = joint.arithmetic.weight_count  # k, the number of exchanged weights
         self._copies: dict[str, _Copy] = {}  # by sender
 
     @property
@@ -93,7 +89,7 @@ class NeighbourCopies:
         mean = _MeanOfCopies(messages, weights, copies, me=own.sender, code=self._joint.code)
 
         def model_of(sender: str) -> Tensor | None:
-            buffers = mean.valid[sender].exact[: self._joint.round.algorithm.fragments.exact]
+            buffers = mean.valid[sender].exact[: self._joint.arithmetic.algorithm.fragments.exact]
             if sender not in copies:
                 return None
             return torch.from_numpy(numpy.concatenate([copies[sender].weights, buffers]))
@@ -103,14 +99,14 @@ class NeighbourCopies:
         return Average(mean, mean.shares_of_others, mean.rejected, distance, model_of)
 
     def _find(self, sender: str, name: str) -> _Copy | None:
-        """Return the sender's copy if it has this name, or a new copy of the joint base, or
-        None.
+        """Return the sender's copy if it has this name, or a new copy of the joint model's
+        reference, or None.
         """
         copy = self._copies.get(sender)
         if copy is not None and copy.name == name:
             return copy
         if name and name == self._joint.digest:
-            return _Copy(self._copy_of(self._joint.round.reference().values), name)
+            return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
     def _updated(self, sent: Arrival, message: Message) -> _Copy | None:
@@ -131,12 +127,14 @@ class NeighbourCopies:
             weights = copy.weights[block.part]
             weights += message.changes.values(block, weights)
 
-        self._joint.round.blocks.map(add_changes)
+        self._joint.arithmetic.blocks.map(add_changes)
         return _Copy(copy.weights, name)
 
     def _copy_of(self, read: Read) -> Floats:
         weights = numpy.empty(self._count, numpy.float32)
-        self._joint.round.blocks.map(lambda block: numpy.copyto(weights[block.part], read(block)))
+        self._joint.arithmetic.blocks.map(
+            lambda block: numpy.copyto(weights[block.part], read(block))
+        )
         return weights
 
 

@@ -27,7 +27,14 @@ from learner.attacks.live_attacker import Attacker
 from learner.errors import LearnerError, on_error
 from learner.exchange.codecs import is_finite
 from learner.exchange.copies import Copies
-from learner.exchange.interface import NO_PAYLOAD, Answer, Arrival, Average, Completed, Share
+from learner.exchange.interface import (
+    NO_PAYLOAD,
+    Answer,
+    Arrival,
+    Average,
+    Completed,
+    WeightedMessage,
+)
 from learner.exchange.joint_model import JointModel
 from learner.exchange.mixing import Sent, offered
 from learner.exchange.neighbour_copies import NeighbourCopies
@@ -62,7 +69,7 @@ class GossipExchange:
         pool: Pool | None = None,
         attacker: Attacker | None = None,
     ) -> None:
-        """`part` is this peer's index in the partition of the data. `pool` has the memory for the
+        """`part` is the index of this peer's part of the data. `pool` has the memory for the
         messages that are sent.
         """
         self._algorithm = algorithm
@@ -85,7 +92,7 @@ class GossipExchange:
     @property
     def weights_before_turn(self) -> Tensor | None:
         """With a plan: the weights after the last exchange, float32 [1, k], while this peer's newer
-        steps are not mixed yet. A joining peer must get these, or the group would count the newer
+        steps are not mixed yet. A joining peer must get these, or the mean would count the newer
         steps twice."""
         is_unmixed = self._unencoded is not None or self._sent is not None
         return (
@@ -263,5 +270,5 @@ def _completed(command: Mix, average: Average[object], reply: memoryview) -> Com
     weights = average.weights or {other.sender: other.weight for other in command.others}
     is_judged = command.judged in weights and command.judged not in average.rejected
     model = average.model_of(command.judged) if is_judged else None
-    share = None if model is None else Share(model, weights[command.judged])
-    return Completed(average.distance, average.weights, average.rejected, share, reply)
+    judged = None if model is None else WeightedMessage(model, weights[command.judged])
+    return Completed(average.distance, average.weights, average.rejected, judged, reply)

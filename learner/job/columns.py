@@ -1,23 +1,16 @@
-"""The section `[data.columns]` of a job, which says what each column of a table means.
+"""The section `[data.columns]` of a job, which says what each column of the owners' tables means.
 
-Each *owner*, the person who runs a peer, has a table of their own. This section describes the
-columns that all these tables have, for example:
+For example:
 
     "age" = {kind = "number", unit = "years", typical = 60, spread = 10}
     "outcome" = {kind = "category", values = ["home", "transfer"], predict = true}
 
 `gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
-column into inputs of the model. This module does not import torch.
+column into inputs of the model. There, UNSEEN has the kinds of columns that the model does not
+read, and SCALED those that are standardized: numbers and dates.
 
 `Column` describes one column for all owners. `OwnTable` has one owner's private settings, which
-translate that owner's table to these columns. A *matching* is such a translation of headings,
-values and units that is stored for one job. A *group* is the rows of one person. `UNSEEN` has the
-kinds of columns that the model does not read, and `SCALED` has the kinds that are standardized:
-numbers and dates.
-
-In the functions of this file, a parameter called `table` is the TOML table `[data.columns]` as a
-dictionary, and not the owner's data. `source` names the file in error messages. In a `setting`,
-`since` is the first protocol version that knows the key.
+translate that owner's table to these columns.
 """
 
 from __future__ import annotations
@@ -261,12 +254,12 @@ def _is_cell(value: object) -> bool:
     return type(value) in (str, int, float)
 
 
-def read(table: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
+def read(entries: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
     """The columns of a job's table `data.columns`, in the order of their names. Raises
     SchemaError."""
     columns: dict[str, Column] = {}
     problems: list[Problem] = []
-    for name, entry in sorted(table.items()):
+    for name, entry in sorted(entries.items()):
         if len(problems) > MAX_PROBLEMS:
             break
         key = f"data.columns.{name}"
@@ -302,8 +295,6 @@ def _column_mistake(name: str, column: Column) -> str:
     is_empty_category = is_category and not (column.values or column.buckets)
     if is_empty_category or (column.values and not is_category):
         return "a category needs its values, and only a category has them"
-    # Look for duplicates. Unless `exact` is set, values are compared in a normalized form
-    # (`folded`), which ignores capital letters.
     distinct_values = set(column.values if column.exact else map(folded, column.values))
     if len(distinct_values) < len(column.values):
         return "two of its values are the same, apart from capital letters; or set exact = true"
@@ -353,7 +344,6 @@ def _input_mistake(column: Column) -> str:
         return "spread must be above 0"
     if 0 < column.log_around < 1e-300 or not all(map(math.isfinite, column.levels)):
         return "log_around and levels must be numbers of a usual size"
-    # `shares` maps values of the column to the fraction of the rows that have them.
     known = {"yes"} if column.kind == "yes/no" else set(column.values)
     for value, share in column.shares.items():
         if value not in known:
@@ -365,25 +355,25 @@ def _input_mistake(column: Column) -> str:
     return ""
 
 
-def later_than(version: int, table: Mapping[str, Any]) -> list[str]:
+def later_than(version: int, entries: Mapping[str, Any]) -> list[str]:
     """List the features in a job's `data.columns` that peers of this protocol version do not know,
     as phrases for a message. A feature is a key of `Column`, or a single value of a key.
     """
     later = []
     for key in sorted(declared(Column), key=lambda key: key.name):
-        used = [entry[key.name] for entry in table.values() if key.name in entry]
+        used = [entry[key.name] for entry in entries.values() if key.name in entry]
         if used and key.since > version:
             later.append(f"a column with {key.name}")
         values = (value for value, since in key.values_since.items() if since > version)
         later += [f'a column of {key.name} "{value}"' for value in values if value in used]
-    if version < 18 and any(entry.get("spread") == 0 for entry in table.values()):
+    if version < 18 and any(entry.get("spread") == 0 for entry in entries.values()):
         later.append("a column with spread = 0")
     return later
 
 
-def group_column(table: Mapping[str, Any]) -> str:
+def group_column(entries: Mapping[str, Any]) -> str:
     """The name of the column of kind group in a job's `data.columns`, or ''."""
-    return next((name for name, entry in table.items() if entry.get("kind") == "group"), "")
+    return next((name for name, entry in entries.items() if entry.get("kind") == "group"), "")
 
 
 def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
@@ -406,10 +396,10 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
     raise ValueError(f"several columns can be predicted if {possible}")
 
 
-def target_given_by(table: Any) -> dict[str, str]:
+def target_given_by(entries: Any) -> dict[str, str]:
     """Return the setting `data.target` that follows from the columns; {} if they are wrong."""
     try:
-        return {"target": tasks_for(read(table))[0].name}
+        return {"target": tasks_for(read(entries))[0].name}
     except (SchemaError, ValueError, AttributeError):
         return {}
 
@@ -427,7 +417,6 @@ def check_columns(data: Any, source: str) -> list[Problem]:
         return [Problem(source, "data.groups", "is for folders of images", hint)]
     if not data.columns:
         return []
-    # Check each column by itself, and then that some task can predict the predicted columns.
     try:
         columns = read(data.columns, source)
     except SchemaError as error:

@@ -21,9 +21,9 @@ HalvesOut = Halves
 ZERO = float32(0)
 LANES = 256  # a sum has so many partial sums, whatever the width of the processor's vectors
 
-# The code of `learner.exchange.level_code`.
+# The code of `learner.exchange.level_code`, which explains levels, quads and escapes.
 MAX_LEVEL = 127
-MARK = -128
+ZEROED = -128
 ESCAPE = 2
 WORD_LEVELS = 32  # in the 64 bits that are searched for escapes at once
 
@@ -103,7 +103,7 @@ def quantize(
     values: Floats, weights: Floats, inverse_step: float, round_up: Floats
 ) -> tuple[Levels, float, float]:
     """Return the levels, padded to whole words, with Σ level · value and Σ level². A value other
-    than zero gets a mark if its weight is zero."""
+    than zero gets the level ZEROED if its weight is zero."""
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
@@ -114,9 +114,9 @@ def quantize(
             level = numpy.floor(abs(value) * inverse_step - round_up[i]) + float32(1)
             level = level if level < float32(MAX_LEVEL) else float32(MAX_LEVEL)
             level = -level if value < ZERO else level
-            is_marked = (weights[i] == ZERO) & (value != ZERO)
-            levels[i] = int32(float32(MARK) if is_marked else level)
-            level = ZERO if is_marked else level
+            is_zeroed = (weights[i] == ZERO) & (value != ZERO)
+            levels[i] = int32(float32(ZEROED) if is_zeroed else level)
+            level = ZERO if is_zeroed else level
             products[lane] += level * value
             squares[lane] += level * level
     return levels, _total(products), _total(squares)
@@ -172,11 +172,11 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
 
 
 @kernel
-def has_marks(escaped: Levels) -> bool:
-    """Whether a level is MARK."""
+def has_zeroed(escaped: Levels) -> bool:
+    """Whether a level is ZEROED."""
     is_found = False
     for i in range(len(escaped)):
-        is_found |= escaped[i] == MARK
+        is_found |= escaped[i] == ZEROED
     return is_found
 
 
@@ -184,7 +184,7 @@ def has_marks(escaped: Levels) -> bool:
 def add_decoded(
     total: FloatsOut, quads: Bytes, escaped: Levels, unit: float, reference: Floats, share: float
 ) -> None:
-    """Add share · level · unit to `total`, and −share · base for a mark. `quads` must cover
+    """Add share · level · unit to `total`, and −share · reference for ZEROED. `quads` must cover
     `total`, and `escaped` must have at least the length `count_escapes`."""
     fours = numpy.empty(len(quads), uint32)
     for i in range(len(quads)):
@@ -202,9 +202,11 @@ def add_decoded(
             levels[_first_place(escapes, i)] = escaped[uint64(count)]
             escapes &= escapes - uint64(1)
             count += 1
-    if has_marks(escaped):
+    if has_zeroed(escaped):
         for i in range(len(total)):
-            total[i] += (-reference[i] if levels[i] == MARK else float32(levels[i]) * unit) * share
+            total[i] += (
+                -reference[i] if levels[i] == ZEROED else float32(levels[i]) * unit
+            ) * share
     else:
         for i in range(len(total)):
             total[i] += float32(levels[i]) * unit * share
@@ -237,13 +239,13 @@ def _reference(start: Any, momentum: Any, beta: float) -> Any:
 
 @inner
 def _change(weight: Any, remainder: Any, reference: Any) -> Any:
-    """Return weight + remainder − base. A zero gets no remainder: it may have been pruned."""
+    """Return weight + remainder − reference. A zero, perhaps pruned, gets no remainder."""
     return (weight + remainder if weight != ZERO else ZERO) - reference
 
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the base."""
+    """Return the reference."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)

@@ -1,26 +1,15 @@
-"""Secure aggregation: computes the weighted mean of a group's model updates so that no member sees
-another member's update. This module has the arithmetic, and no I/O. `learner.sums.exchange` and the
-simulations call it.
+"""Computes the weighted mean of a group's updates so that no member sees another member's update.
 
-Terms:
-- the *joint* model is the model that all members start a round from;
-- a member's *message* is one float32 vector with its trained model. It is never sent as it is;
-- an *update* is the message minus the joint model;
-- a member's *weight* is how much its update counts in the mean. The model's trainable values are
-  called *parameters* here;
-- *buffers* are the model's other averaged values, such as BatchNorm's running statistics;
-- an *exponent* e is a public bound on an update: all its values lie between −2**e and 2**e;
-- a `Term` is what the group knows about one member: its public key, weight and exponents;
-- a *word* is a value that was rounded to an integer of 16 or 32 bits. The *unit* is the value that
-  the integer 1 stands for.
+This module has the arithmetic, and no I/O. `learner.sums.exchange` and the laboratory call it. A
+*weight* here is how much a member's update counts in the mean; the model has parameters.
 
 A sum of n members has four steps:
 1. Each member rounds its weighted update to words. All members derive the same unit from the
    group's exponents.
-2. Each pair of members derives a *mask*, a stream of random words, from X25519. One of the two adds
+2. Each pair of members derives a mask, a stream of random words, from X25519. One of the two adds
    the mask to its words and the other subtracts it, modulo 2**bits (`Update.mask`).
-3. Each member cuts its masked words into n *shares*, and sends share j to member j. Member j adds
-   up the n shares that it then has, and the masks cancel. The result is *slice* j (`add_shares`).
+3. Each member cuts its masked words into n shares, and sends share j to member j. Member j adds up
+   the n shares that it then has, and the masks cancel. The result is slice j (`add_shares`).
 4. The members exchange their slices. The n slices together are the mean update (`add_mean`).
 
 For example, take members A, B and C with the words a, b and c, and write AB for the mask of A and
@@ -38,7 +27,7 @@ With n = 3:
     share j:   | part j                   | 8 zero words |
 
 Only the algorithm `scaffold` has the third section, because it also averages the members'
-gradients. It also puts a few *scalars*, single numbers about these gradients, after the buffers.
+gradients. It also puts a few scalars about these gradients after the buffers.
 
 Rules kept here:
 - an update is masked once: `Update.mask` deletes the key before it does anything else;
@@ -82,9 +71,8 @@ PIECE = 1 << 15
 SKETCH = 127
 WIDE = np.dtype("<i4")  # a word of 32 bits
 NARROW = np.dtype("<i2")  # a word of 16 bits
-# The indices of the sections, and of their exponents and units. WEIGHTS is the section of the
-# model's parameters; it has nothing to do with a member's weight.
-WEIGHTS, BUFFERS, GRADIENTS = range(3)
+# The indices of the sections, and of their exponents and units.
+PARAMETERS, BUFFERS, GRADIENTS = range(3)
 # A product in float32 has a relative error of at most 2**-23. This fraction of a word's range is
 # kept free, so that the error cannot cause an overflow.
 HEADROOM = Fraction(1, 1024)
@@ -99,7 +87,7 @@ class SumFailed(Exception):
 class _Stretch:
     """Adjacent words of one section: either the whole section, or a piece of it."""
 
-    kind: int  # the section: WEIGHTS, BUFFERS or GRADIENTS
+    kind: int  # the section: PARAMETERS, BUFFERS or GRADIENTS
     word: np.dtype[Any]  # the integer type
     place: slice  # where the words are, in bytes; in `Words.stretches`, within one share
     # The indices of the message's values that the words stand for. If there are more words than
@@ -109,14 +97,14 @@ class _Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """The layout of a message as integers (*words*): how many values each section has, and where
-    its bytes are. It holds no data.
+    """The layout of a message as words: how many values each section has, and where its bytes are.
+    It holds no data.
     """
 
     values: int  # the number of values in all sections together
     exact: int = 0  # the number of values in the second section: buffers and scalars
     bits: int = 32  # the bits of each word in the first section, the parameters: 16 or 32
-    coarse: int = 0  # the number of values in the third section: gradients; 0 without `scaffold`
+    gradient_count: int = 0  # the number of values in the third section; 0 without `scaffold`
     # The number of scalars at the end of the second section. The first scalar is 1 if the member
     # has gradients, and else 0.
     scalars: int = 0
@@ -124,7 +112,7 @@ class Words:
     @property
     def has_gradient_section(self) -> bool:
         """Whether there is a third section, as with the algorithm `scaffold`."""
-        return bool(self.coarse)
+        return bool(self.gradient_count)
 
     @property
     def size_bytes(self) -> int:
@@ -138,10 +126,10 @@ class Words:
     @property
     def sections(self) -> list[_Stretch]:
         """The two or three sections, each with its place in the bytes of the whole message."""
-        parameter_count = self.values - self.exact - self.coarse
+        parameter_count = self.values - self.exact - self.gradient_count
         types_and_counts = [(np.dtype(f"<i{self.bits // 8}"), parameter_count), (WIDE, self.exact)]
         if self.has_gradient_section:
-            types_and_counts.append((NARROW, self.coarse))
+            types_and_counts.append((NARROW, self.gradient_count))
         sections: list[_Stretch] = []
         place = values = slice(0, 0)
         for kind, (word, count) in enumerate(types_and_counts):
@@ -195,7 +183,7 @@ class Words:
         yield _Stretch(BUFFERS, WIDE, slice(part_bytes, share_bytes), slice(0, 0))
 
     def units(self, group: Sequence[Term]) -> tuple[float, ...]:
-        """Return the unit of each section, which is the value of the integer 1.
+        """Return the unit of each section.
 
         It is the smallest power of two with which the weighted mean cannot overflow a word, however
         the members round.
@@ -335,7 +323,7 @@ class Update:
         stores sketches to notice when nearly the same update would go into a second sum, which
         could reveal it.
         """
-        parameter_count = self._words.sections[WEIGHTS].values.stop
+        parameter_count = self._words.sections[PARAMETERS].values.stop
         # Pieces are a multiple of SKETCH long, so they can be added up first and folded at the end.
         piece_length = PIECE // SKETCH * SKETCH
         total = np.zeros(piece_length, np.float32)
@@ -381,7 +369,7 @@ def _sums_gradients(group: Sequence[Term]) -> bool:
     The exponents show both, because a section of zeros has MIN_EXPONENT.
     """
     return all(
-        (term.exponents[WEIGHTS] > sums.MIN_EXPONENT)
+        (term.exponents[PARAMETERS] > sums.MIN_EXPONENT)
         == (term.exponents[GRADIENTS] > sums.MIN_EXPONENT)
         for term in group
     )
@@ -390,7 +378,7 @@ def _sums_gradients(group: Sequence[Term]) -> bool:
 def context_of(run: str, round: int, digest: str) -> bytes:
     """Return the bytes that the masks depend on, besides the group.
 
-    They include the `digest` (hash) of the joint model. So if members were given different models,
+    They include the `digest` of the joint model. So if members were given different models,
     their masks do not cancel, and the sum fails.
     """
     packed: bytes = msgpack.packb([run, round, digest])
