@@ -1,4 +1,4 @@
-"""Write checkpoints and exported models as safetensors files, atomically.
+"""Writes checkpoints and exported models as safetensors files, and loads the newest checkpoint.
 
 Rules kept here:
 - a file is written under a temporary name in its own directory, synced, renamed, and the directory

@@ -1,17 +1,12 @@
-"""Computes which values of a model a round exchanges (`gossip.fragments`).
+"""Computes which values of a model's vector a round exchanges (`gossip.fragments`).
 
-The model is a flat vector: first the trained weights, then any frozen (*fixed*) weights, and then
-the *buffers* that peers average, such as BatchNorm statistics. A large model can be cut into F
-*fragments*, of which each round exchanges one.
-
-Rules kept here:
+Rules kept here, for F fragments:
 - round r exchanges fragment number (r − 1) mod F, so every value is exchanged once in F rounds;
 - a fragment is one range of the trained weights and one range of the buffers. So each message ends
-  with the same number of buffers, which are sent without rounding (`wire_format`);
+  with the same number of buffers, which are sent without rounding (`learner.exchange.wire_format`);
 - all fragments have the same size. To achieve that, the last fragments begin earlier and overlap;
 - fixed weights are in no fragment, because all peers have the same values;
-- *personal* layers, which each peer keeps to itself, are in no fragment either. A model with
-  personal layers has only one fragment.
+- personal layers are in no fragment either. A model with personal layers has only one fragment.
 """
 
 from __future__ import annotations

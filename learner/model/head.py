@@ -1,12 +1,9 @@
-"""Finds the *head* of a model: the weights that compute its outputs.
+"""Finds the head of a model, for a job that trains only the head or keeps it personal.
 
-The order in which a model's code assigns its layers does not show that, so a forward pass is
+The order in which a model's code assigns its layers does not show the head, so a forward pass is
 traced. The head is the last layer with a weight matrix on each path to the outputs, and the weights
-that follow it, such as a norm or a temperature.
-
-For example, in Linear → ReLU → Linear → LayerNorm, the head is the second Linear and the LayerNorm.
-A job needs the head if it trains only the head, or keeps the head personal
-(`learner.model.trained_part`).
+that follow it, such as a norm or a temperature. For example, in Linear → ReLU → Linear → LayerNorm,
+it is the second Linear and the LayerNorm.
 """
 
 from __future__ import annotations
@@ -59,8 +56,8 @@ class _Watch(TorchFunctionMode):
         ]
         # If this operation applies a weight matrix, the head begins anew here: the weights of
         # earlier layers are forgotten. Any other operation passes on the weights of all its
-        # arguments.
-        # An argument that does not depend on the inputs is a weight, or is computed from weights.
+        # arguments. An argument that does not depend on the inputs is a weight, or is computed from
+        # weights.
         passed_on = [source for source in argument_origins if not source.has_inputs]
         is_by_element = getattr(func, "__name__", "").strip("_") in BY_ELEMENT
         if is_by_element or not any(source.has_matrix for source in passed_on):

@@ -1,19 +1,13 @@
 """Reads a model from an untrusted file, and checks all of it before using any of it.
 
-The file is either a state_dict or a checkpoint of gossipd. A model's *layout* lists the tensors in
-its flat *vector*; *kept* buffers are those outside the vector. A *base* is a pretrained encoder,
-and *additions* are LoRA adapters (`learner.model.trained_part`).
-
-`read` is the entry point. `checkpoint_metadata`, `is_without_privacy` and `base_in` read only the
-file's metadata, which say where its model comes from.
+Start at `read`. The file is either a state_dict or a checkpoint of gossipd.
 
 A safetensors file has the length of its header (PREFIX_BYTES), the header, and then the values. For
 each tensor, the header has the dtype, the shape, and `data_offsets`: where its bytes begin and end,
-counted from the end of the header. A tensor's *form* is its dtype and shape. The first argument of
-a LearnerError is its kind, and `page=` is a message's wording for the web UI.
+counted from the end of the header.
 
 Rules kept here:
-- safetensors only, a JSON header and raw numbers: nothing is ever unpickled;
+- only safetensors files are read: nothing is ever unpickled;
 - the header is compared with the model at hand before a value is read, so that what is read is as
   large as this model, whatever the file claims;
 - every mismatch is listed at once, and values that are not finite are refused;
@@ -67,7 +61,7 @@ _CODES = {
 _TYPES = {code: kind for kind, code in _CODES.items()}
 _FLOATS = ("F64", "F32", "F16", "BF16")
 
-# Where a checkpoint holds the model's vector, float32 [1, d], and the buffers that are not in it.
+# Where a checkpoint holds the model's vector, float32 [1, d], and its kept buffers.
 VECTOR = "x"
 KEPT = "gradients.kept."
 
@@ -82,7 +76,7 @@ class Found:
     """The model that was read from a file."""
 
     vector: Tensor  # float32 [d]
-    kept: dict[str, Tensor]  # the buffers that are not in the vector
+    kept: dict[str, Tensor]  # the kept buffers, by name
     # The number of rounds that have trained it. It is 1 if the file does not say, because an
     # imported model never counts as untrained.
     trained: int
@@ -106,7 +100,7 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
 
 
 def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor]:
-    """Read the model's state_dict from a file, in the form of `own_state`: with the additions
+    """Read the model's state_dict from a file, in the form of `own_state`: with the adapters
     merged into the weights.
 
     Files of earlier releases may have the `effective_state` instead, in which every parametrized
@@ -126,7 +120,7 @@ def _own_state(path: Path, model: nn.Module, layout: Layout) -> dict[str, Tensor
 
 
 def kept_in(tensors: Mapping[str, Tensor], model: nn.Module, layout: Layout) -> dict[str, Tensor]:
-    """The model's buffers that are not in its vector, as a checkpoint's `tensors` have them."""
+    """The model's kept buffers, as a checkpoint's `tensors` have them."""
     return {name: tensors.get(KEPT + name, own) for name, own in layout.kept(model).items()}
 
 

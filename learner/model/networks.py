@@ -1,21 +1,14 @@
-"""Builds the job's neural network. The job's seed determines its initial weights.
-
-A *base* is a pretrained encoder. The *head* is the layers that compute the outputs, and the *body*
-is the rest. A `part` is a peer's index in the data partition. A model's *layout* lists its tensors
-in the order of its flat vector.
-
-The setting `model.trained` is "all", "head" or "adapters" (LoRA). `model.tunes_base` is true if a
-base is trained, whole or through adapters. `model.freezes` is true if a model without a base has
-frozen weights. `model.freezes_as_released` is true in runs of earlier releases, which took the last
-layer for the head; `head_of` instead traces which layers compute the outputs.
+"""Builds the job's neural network, with initial weights that follow from the job's seed.
 
 Rules kept here:
 - equal (model, input shape, classes, seed) give bit-identical weights on every peer; torch's global
   random state is neither used nor changed;
 - options are checked by name and type; a misspelt option is an error;
-- a new model is tried on two samples of zeros, so that a wrong shape is reported when a job starts
+- a new model is tried on two records of zeros, so that a wrong shape is reported when a job starts
   and not at its first step;
-- a frozen body must not have random weights, except in runs of earlier releases (`model.freezing`).
+- a frozen body must not have random weights;
+- runs of earlier releases (`model.freezes_as_released`) skip that check, and take the last layer
+  for the head.
 """
 
 from __future__ import annotations
@@ -92,8 +85,9 @@ def build(
     """Build a module that maps float32 [n, *input_shape] to logits [n, classes], in training mode.
 
     `input_shape` is (features,) or (channels, height, width). Only the model `values` depends on
-    `part`. Only built-in networks and a fine-tuned base use `columns`, the job's table columns.
-    `bases_dir` is the folder of pretrained models (see `encoder_of`).
+    `part`, the peer's index in the partition. Only built-in networks and a fine-tuned base use
+    `columns`, the job's table columns. `bases_dir` is the folder of pretrained models (see
+    `encoder_of`).
 
     Raises LearnerError (kind model) for an unknown name, an invalid option, a module with other
     input or output shapes, or a frozen body of random weights.
@@ -137,8 +131,8 @@ def _checked_head(
 
 def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout:
     """The layout of what `build` has made. Raises LearnerError."""
-    # Personal tensors are never sent. `model.personal` may name the head, for which earlier
-    # releases took the last layer. The layout records whether that makes a difference.
+    # `model.personal` may name the head, for which earlier releases took the last layer. The layout
+    # notes whether that makes a difference.
     personal = personal_as_released = personal_tensors(module, model.personal)
     if personal and not model.freezes_as_released and model.name != "values":
         x = torch.zeros(2, *input_shape, device=next(module.parameters()).device)
@@ -179,7 +173,7 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
     """Return the function that builds the model of a job with a base. If the base is not
     fine-tuned, the inputs are its features, and the function builds only the head.
     """
-    if not model.pinned:  # the hashes of the base's files, which are added when a job is submitted
+    if not model.pinned:  # the pin is added when a job is submitted
         raise LearnerError(
             "job", Message(f"the base {model.base} is not pinned", "submit the job's file")
         )
@@ -195,7 +189,7 @@ def _with_base(model: job.Model, columns: Columns | None, bases_dir: str) -> Cal
 
 
 def _freeze_base(module: nn.Module, model: job.Model) -> None:
-    """Freeze a pretrained base as `model.trained` says; all other layers are the head. Embeddings
+    """Freeze the base as `model.trained` says; all other layers are the head. Embeddings
     get no adapters, because the adapter of a vocabulary would make up most of a message.
     """
     if not (body := of_base(module)):
@@ -307,7 +301,7 @@ def _build_module(
 
 
 def _try_out(module: nn.Module, name: str, input_shape: Shape, classes: int) -> None:
-    """A forward pass with two samples, in evaluation mode so that no statistics change."""
+    """Run a forward pass on two records, in evaluation mode so that no statistics change."""
     module.eval()
     try:
         with torch.no_grad():

@@ -1,11 +1,9 @@
-"""Builds the metadata that say where an exported model comes from: its job, run and versions.
+"""Builds the metadata that say where an exported model comes from: its job, run and software.
 
-A *run* is one training of a job, and *figures* are the model's metrics. Three things are left out,
-because the file may be passed on:
+Three things are left out, because the file may be passed on:
 - the job's section `data`, which can name files of an owner;
 - credentials in a script's config;
-- the metrics of a job with differential privacy, because its noise does not protect the held-out
-  records.
+- the metrics of a private job, because its noise does not protect the held-out records.
 """
 
 from __future__ import annotations

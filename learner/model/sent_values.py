@@ -1,15 +1,13 @@
-"""Selects the *part* of a message that a round sends.
+"""Selects the values of an algorithm's message that a round sends.
 
-An algorithm's *message* has one or more vectors of the model's length, followed by scalars. A round
-sends all its values, or one *fragment* (a slice) of each vector, or only the trained weights. The
-part is a sequence of *fields* (`learner.job.fields`), such as the model or a scalar. A field's kind
-decides how it is encoded; an *exact* field is never rounded. A model's vector ends with the
-weights that the job freezes (the *fixed* ones), and then its buffers; `Fragments` has their counts.
+A message has one or more vectors of the model's length, followed by scalars. A round sends all its
+values, or one fragment of each vector, or only the trained weights. The sent values are a sequence
+of fields (`learner.job.fields`), whose kinds decide how they are encoded.
 
 Rules kept here:
-- `Algorithm.local` and `mix` make and read whole messages, and know nothing of parts;
-- the part follows from the job and the round, so its receivers know it, too;
-- a vector's averaged buffers, such as BatchNorm statistics, are an exact field of their own;
+- `Algorithm.local` and `mix` make and read whole messages, and know nothing of this selection;
+- the selection follows from the job and the round, so the receivers know it, too;
+- a vector's averaged buffers are a field of their own, which is exact: it is never rounded;
 - the order of the fields is part of the protocol.
 """
 
@@ -37,8 +35,8 @@ class SentValues:
 
     @classmethod
     def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> SentValues:
-        """Build the part with a round's fragment of each vector. The order is: the weights of all
-        vectors, then their buffers, then the scalars.
+        """Select a round's fragment of each vector. The order is: the weights of all vectors, then
+        their buffers, then the scalars.
         """
         vectors = [field for field in fields if field.kind is not Kind.EXACT]
         scalars = fields[len(vectors) :]
@@ -64,7 +62,7 @@ class SentValues:
 
     @classmethod
     def whole(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
-        """Build the part that sends all values, in the message's own order."""
+        """Select all values, in the message's own order."""
         weights = fragments.trained + fragments.fixed
         sized = []
         for field in fields:
@@ -76,8 +74,8 @@ class SentValues:
 
     @classmethod
     def packed(cls, fragments: Fragments, fields: Sequence[Field]) -> SentValues:
-        """Build the part for a message that already has only the values to send. Only its first
-        vector, the model, has buffers.
+        """Describe a message that already has only the values to send. Only its first vector, the
+        model, has buffers.
         """
         weights = fragments.values - fragments.exact
         sized = [(field, 1 if field.kind is Kind.EXACT else weights) for field in fields]
@@ -129,11 +127,11 @@ class SentValues:
         return self.ranges == (slice(0, self.size),)
 
     def take(self, messages: Tensor) -> Tensor:
-        """The part of messages [n, size]: a copy, or the messages themselves if it is whole."""
+        """Copy the sent values out of messages [n, size]. Whole messages are not copied."""
         return messages if self.is_whole else take(messages, self.ranges)
 
     def put(self, messages: Tensor, values: Tensor) -> Tensor:
-        """Return messages [n, size] in which this part is replaced by `values`."""
+        """Return messages [n, size] in which the sent values are replaced by `values`."""
         return values if self.is_whole else replaced(messages, self.ranges, values)
 
 

@@ -1,7 +1,7 @@
 """Matches a model's tensors with those in a file, whose names may have extra prefixes.
 
 Prefixes such as `module.` come from wrappers around the model that was saved
-(DistributedDataParallel, torch.compile). A file does not record these wrappers, so only the names
+(DistributedDataParallel, torch.compile). A file does not list these wrappers, so only the names
 can show them.
 """
 

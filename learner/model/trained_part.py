@@ -1,27 +1,19 @@
 """Freezes the weights that a job does not train (`model.trained`), and finds its personal layers.
 
-A job trains all weights, only the *head* (the layers that compute the outputs), or small
-*additions* to frozen weights (LoRA adapters). *Personal* layers (`model.personal`) are trained, but
-never sent. A *base* is a pretrained encoder. A *still* layer does not update its running
-statistics.
+A job trains all weights, only the head, or LoRA adapters on frozen weights. Frozen weights stay as
+the model's code makes them.
+
+An adapter replaces a layer's weight W by W + BA. Its tensors are `a` and `b`, and it has no effect
+while `b` is 0. It is always the last parametrization of its weight. So a layer `fc` with an adapter
+has the tensors `fc.parametrizations.weight.original` (W), `fc.parametrizations.weight.0.a` and
+`….0.b`. ORIGINALS is the text "parametrizations.weight." in these names.
 
 This module also converts between three forms of a state_dict:
-- the module's real state_dict, with additions as torch parametrizations;
-- the *own* state, which fits the user's model without additions. Exported files have this form;
+- the module's real one, with adapters as torch parametrizations;
+- the *own* state, which exported files have. The adapters are merged into the weights, so it fits
+  the user's model without them. The exception is a base with adapters: its own state has the
+  adapters, and none of the frozen weights;
 - the *effective* state, with every parametrized weight computed. Earlier releases exported it.
-
-An addition replaces a layer's weight W by W + BA. Its tensors are `a` and `b`, and it has no effect
-while `b` is 0. It is always the last parametrization of its weight. In a state_dict, ORIGINALS is
-the text "parametrizations.weight.". So a layer `fc` with an addition has the tensors
-`fc.parametrizations.weight.original` (W), `fc.parametrizations.weight.0.a` and `….0.b`. A `Body` is
-the module that wraps a base.
-
-Rules kept here:
-- frozen weights stay as the model's code makes them;
-- the head is what `learner.model.head` has found. In runs of earlier releases
-  (`model.freezing = 1`), it is the layer that was assigned last;
-- a file has the additions merged into the weights, so it fits the model without them. The exception
-  is a model with a base: its file has the additions, and none of the frozen weights.
 """
 
 from __future__ import annotations
@@ -42,7 +34,7 @@ from gossipd.messages import Message
 from learner.errors import LearnerError
 
 HEAD = "head"
-# The layers that can get additions.
+# The layers that can get adapters.
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
 # The layers that mix the records of a batch.
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
@@ -61,7 +53,7 @@ def freeze(
     """Freeze the weights that `trained`, the setting model.trained, does not train.
 
     `head` has the names of the head's parameters. `extended` has the types of layers that get
-    additions, which are initialized from torch's global generator.
+    adapters, which are initialized from torch's global generator.
     """
     if trained == "all":
         return
@@ -76,7 +68,6 @@ def freeze(
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
         for parameter in layer.parameters(recurse=not head):
             parameter.requires_grad_(parameter.requires_grad and id(parameter) in head_ids)
-        # Give an addition to each suitable layer outside the head.
         if trained == "adapters" and isinstance(layer, extended) and not has_head:
             layer.requires_grad_(False)  # also freezes the user's own parametrizations
             weight = cast("Tensor", layer.weight)
@@ -159,7 +150,7 @@ def _joined(path: str, name: str) -> str:
 
 
 def of_base(model: nn.Module) -> frozenset[str]:
-    """The names of the parameters of a pretrained base in the model, its adapters included."""
+    """The names of the parameters of the model's base, its adapters included. `Body` wraps it."""
     bodies = (layer for layer in model.modules() if isinstance(layer, Body))
     base_ids = {id(weight) for body in bodies for weight in body.parameters()}
     return frozenset(name for name, weight in model.named_parameters() if id(weight) in base_ids)
@@ -177,7 +168,7 @@ def pinned_weights(model: nn.Module) -> frozenset[str]:
 
 
 def has_base_with_adapters(model: nn.Module) -> bool:
-    """Whether the model has a base, and that has additions."""
+    """Whether the model has a base, and that has adapters."""
     return any(ORIGINALS in name and name.endswith(".b") for name in of_base(model))
 
 
@@ -203,11 +194,11 @@ def still_buffers(model: nn.Module) -> frozenset[str]:
 
 
 def own_state(model: nn.Module) -> dict[str, Tensor]:
-    """The state_dict of the user's own model: without additions, which become part of the weights.
+    """The state_dict of the user's own model: without adapters, which become part of the weights.
     Other parametrizations (weight_norm, spectral_norm) are the user's and stay."""
     state: dict[str, Tensor] = dict(model.state_dict())
     if has_base_with_adapters(model):
-        # The exception for a base: keep the additions, and omit what the base's files have.
+        # The exception for a base: keep the adapters, and omit what the base's files have.
         pinned = pinned_weights(model) | still_buffers(model)
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for name_prefix, layer in _parametrized(model):
@@ -220,15 +211,15 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
 
 
 def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tensor]:
-    """The inverse of `own_state`: return a state_dict with these weights and additions of zero."""
+    """The inverse of `own_state`: return a state_dict with these weights and adapters of zero."""
     state = {name: own.get(name, tensor) for name, tensor in model.state_dict().items()}
     if has_base_with_adapters(model):
-        # With a base, `own` has the additions as they are.
+        # With a base, `own` has the adapters as they are.
         return state
     for name_prefix, layer in _parametrized(model):
         if _has_additions(layer):
-            # The addition is the last of the weight's parametrizations. Its effect is in the weight
-            # already, so set its `b` to 0. If it is the only one, W is the weight from `own`.
+            # The adapter's effect is in the weight already, so set its `b` to 0. If it is the only
+            # parametrization, W is the weight from `own`.
             steps = layer.parametrizations.weight
             state[f"{name_prefix}{ORIGINALS}{len(steps) - 1}.b"] = torch.zeros_like(steps[-1].b)
             if len(steps) == 1:
@@ -237,8 +228,7 @@ def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Ten
 
 
 def effective_state(model: nn.Module) -> dict[str, Tensor]:
-    """The state_dict with the weights of parametrized layers as they take effect. Earlier releases
-    have exported these."""
+    """The state_dict with the weights of parametrized layers as they take effect."""
     state: dict[str, Tensor] = dict(model.state_dict())
     for name_prefix, layer in _parametrized(model):
         state = _replaced(state, name_prefix, {"weight": layer.weight.detach()})
@@ -287,14 +277,14 @@ def _replaced(
 def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     """Find the tensors from which the user's own parametrizations of `layer` compute `weight`.
 
-    For weight_norm, these are the weight's norm and direction. If the layer has only an addition,
+    For weight_norm, these are the weight's norm and direction. If the layer has only an adapter,
     the result is {"weight": weight}. The keys are the tensors' names within the layer. Returns None
     if the parametrizations cannot produce this weight.
     """
     weight = weight.to(layer.weight)
-    # The prefix of the last parametrization's tensors, which are the addition if there is one.
+    # The prefix of the last parametrization's tensors, which are the adapter if there is one.
     addition_prefix = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
-    # Work on a copy whose addition is switched off.
+    # Work on a copy whose adapter is switched off.
     layer = copy.deepcopy(layer).requires_grad_(False).train()
     if has_additions := _has_additions(layer):
         if len(layer.parametrizations.weight) == 1:

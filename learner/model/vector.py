@@ -1,10 +1,6 @@
 """Converts a module to one flat float32 vector and back.
 
-Peers train, exchange and average this vector. A `Layout` lists its tensors. *Personal* layers are
-trained but never sent to other peers. A *base* is a pretrained encoder. A *script* is the owner's
-own training program.
-
-The vector has up to three regions. Note that `Layout.trained` counts the frozen parameters too:
+The vector has up to three regions. `Layout.trained` counts all parameters, also the frozen ones:
 
     | other parameters            | frozen by the job | averaged buffers |
     0                             trained - fixed     trained            dimension
@@ -13,10 +9,10 @@ Rules kept here:
 - the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
   modules are compatible if and only if their layout digests are equal;
 - if the job trains only a part of the model, the frozen parameters come after the trained ones;
-- personal layers (`model.personal`) have their usual places, so that a peer can continue
-  with them from the model of a job without them;
-- floating-point buffers (BatchNorm statistics) are in the vector if the job averages them; integer
-  buffers (counters), non-persistent buffers and those of frozen layers never are;
+- personal layers have their usual places, so that a peer can continue with them from the model of a
+  job without them;
+- floating-point buffers are in the vector if the job averages them; integer buffers (counters),
+  non-persistent buffers and those of frozen layers never are;
 - nor are the frozen weights of a base, so that adapters need little memory and small checkpoints;
 - `flatten` copies; `assign` checks everything before it changes anything.
 """
