@@ -1,15 +1,13 @@
 """Privacy accounting for DP-SGD: how much noise a job needs, and how many steps a budget allows.
 
-Theory of operation. A step samples each record with the same small probability (the *rate*), clips
-each record's gradient, and adds noise. *Noise* here is the noise multiplier: a standard deviation
-relative to the clipping norm. `opacus` computes what all steps together can reveal about one
-record: ε at a given δ (Gopi, Lee & Wutschitz, "Numerical composition of differential privacy",
-NeurIPS 2021). Two limits hold: the job's own budget, and the owner's budget for these data over all
-jobs.
+Theory of operation. A step samples each record at the same rate, clips each record's gradient, and
+adds noise. `opacus` computes what all steps together can reveal about one record: ε at a given δ
+(Gopi, Lee & Wutschitz, "Numerical composition of differential privacy", NeurIPS 2021). Two limits
+hold: the job's own budget, and the owner's budget for these data over all jobs.
 
 Rules kept here:
-- a *run* (one training of a job) keeps its noise. If a crash has wasted steps, the budget ends
-  earlier, and the last rounds are not trained;
+- a run keeps its noise. If a crash has wasted steps, the budget ends earlier, and the last rounds
+  are not trained;
 - two data sets count as adjacent if one of them has one record more than the other.
 """
 
@@ -44,7 +42,7 @@ def not_installed() -> Message:
 
 @dataclass(frozen=True, slots=True)
 class Steps:
-    """`count` steps with a noise (relative to the clipping norm) and a rate."""
+    """`count` steps with the same noise and rate."""
 
     noise: float
     rate: float
@@ -147,7 +145,7 @@ def noise_schedule(
 
 
 def job_noise_schedule(job: Job, records: int) -> NoiseSchedule:
-    """Plan a whole job for a peer with this number of records. Raises LearnerError (job)."""
+    """Schedule a whole job's noise for a peer with this many records. Raises LearnerError (job)."""
     training = job.training
     rate = min(1.0, training.batch_size / records)
     # An epoch has about 1 / rate steps. Without `local_epochs`, a round has `local_steps`.

@@ -1,9 +1,7 @@
-"""Random numbers for training with differential privacy: they sample a step's records, and make its
-noise.
+"""Random numbers for private training: they sample a step's records, and make its noise.
 
-A peer in the network draws them from `gossipd.private.Secret`, so that no attacker can know or
-repeat them. The *laboratory*, which simulates all peers in one process, has no secrets, and draws
-them from the job's seed.
+A peer in a network draws them from `gossipd.private.Secret`, so that no attacker can know or repeat
+them. The laboratory has no secrets, and draws them from the job's seed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
-"""Answers questions about differential privacy budgets, for `gossipctl privacy` and the report.
+"""Answers questions about privacy budgets, for `gossipctl privacy` and the report.
 
-These functions run in a child process (`learner.programs`), because they need opacus. A *question*
-is the request that such a process gets. *Noise* is the noise multiplier of DP-SGD, and *rate* is
-the probability that a record is in a step's batch.
+These functions run in a child process (`learner.programs`), because they need opacus.
 """
 
 from __future__ import annotations

@@ -1,17 +1,15 @@
 """Computes one peer's gradients on a GPU, without a second copy of its weights or gradients.
 
-The trainer keeps the model as one flat vector x, float32 [1, d]. The base class `OneModule` copies
-x into a torch module before each step. `Accelerated` saves that memory: it makes the module's
-weights views of x.
+`OneModule` copies x into a torch module before each step. `Accelerated` saves that memory.
 
 Rules kept here:
 - during steps, the module's matrices are views of x, and the backward pass adds to views of the
   flat gradient. So a step needs memory for x, that gradient, and one layer's gradient;
 - outside steps, the method `module` gives the module its own weights again, so that no evaluation
   or export can change x;
-- in a step with differential privacy, only known types of layers get views of x. Another layer
-  could write to its weights, and so put information about a training example into the model without
-  noise. The base class decides that, and passes it to `_prepare` as `may_share`.
+- in a private job, only known types of layers get views of x. Another layer could write to its
+  weights, and so put information about a record into the model without noise. `OneModule` decides
+  that, and passes it to `_prepare` as `may_share`.
 
 The CPU keeps using copies, because its results depend on the alignment of memory: with views, a job
 would give other bits than before.
@@ -61,7 +59,7 @@ class Accelerated(OneModule):
     def module(self, x: Tensor) -> nn.Module:
         """Return the module with a copy of the weights x."""
         if self._has_views:
-            # Give each view memory of its own. The base class then copies x into it.
+            # Give each view memory of its own. `OneModule` then copies x into it.
             for weight, part in self._pairs(x, shared=True):
                 weight.data = torch.empty_like(part, device=self._device)
             self._has_views = False

@@ -1,18 +1,7 @@
 """Builds the built-in trainer from a job and a data set.
 
-A live peer calls `one_peer`. The *laboratory*, which simulates all peers in one process, calls
-`many_peers`. A `part` is a peer's index in the partition of the data. A *base* is a pretrained
-encoder, and the *head* is the small network on top of it. A *private* job trains with differential
-privacy.
-
-This module also computes the digests by which peers check that their models fit together. A *mark*
-is a fingerprint of frozen weights, which peers must have in common but do not exchange. There are
-two kinds: `frozen_mark` is one coarse mark of all these weights, and `frozen_marks` has one for
-each tensor.
-
-A model is one flat vector of d values, and its *layout* lists the tensors in it. The first
-`layout.trained` values are the parameters, frozen or not, and the rest are buffers. The last
-`layout.fixed` of the parameters are the weights that `model.trained` freezes.
+A live peer calls `one_peer`, and the laboratory calls `many_peers`. This module also computes the
+digests and marks by which peers check that their models fit together.
 """
 
 from __future__ import annotations
@@ -121,8 +110,6 @@ def one_peer_on(
     # Samples that are not one tensor are read from disk, ahead of the steps that need them.
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
-    # `compute` runs the forward and backward passes. In a private job, `PrivateGradients` wraps it
-    # for DP-SGD: it clips each record's gradient, and adds noise.
     computation_class = OneModule if device == CPU else Accelerated
     compute: Computation = computation_class(
         model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
@@ -256,11 +243,11 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
-    """Return a short fingerprint of the frozen weights that ignores rounding errors. Return '' if
+    """Return one short mark of all frozen weights, which ignores rounding errors. Return '' if
     the vector has no weights that `model.trained` freezes.
 
-    This fingerprint is weak: fine-tuning hardly changes it. It is kept for peers of earlier
-    releases. Newer peers also compare `frozen_marks`.
+    This mark is weak: fine-tuning hardly changes it. It is kept for peers of earlier releases.
+    Newer peers also compare `frozen_marks`, which has one for each tensor.
     """
     if not layout.fixed:
         return ""
@@ -329,7 +316,7 @@ def _optimizer(job: Job) -> settings.Optimizer:
 
 def _training(job: Job) -> settings.Training:
     """Return the job's training settings. A private job ignores `passes`, because its noise is
-    planned for a fixed number of steps and a fixed batch size.
+    chosen for a fixed number of steps and a fixed batch size.
     """
     return dataclasses.replace(job.training, passes=0) if job.privacy.active else job.training
 

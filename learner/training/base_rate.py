@@ -1,10 +1,9 @@
 """Decides whether a site may train an intercept of its own (`model.site_intercepts`).
 
-A *site* is a data owner in a study, such as a hospital. Its intercept is a bias term that models
-its *base rate*: how frequent each outcome is among its patients. Only that site changes its
-intercept, so secure aggregation does not hide it, and every exported model has it under the site's
-name. Together with the site's number of records, the intercept reveals how many patients have each
-outcome. So it is allowed only if none of these counts is small.
+The intercept is a bias term that models the site's *base rate*: how frequent each outcome is among
+its patients. Only that site changes it, so secure aggregation does not hide it, and every exported
+model has it under the site's name. Together with the site's number of records, it reveals how many
+patients have each outcome. So it is allowed only if none of these counts is small.
 """
 
 from __future__ import annotations

@@ -1,10 +1,7 @@
-"""Corrects the built-in trainer's gradients for the algorithm SCAFFOLD, and measures their mean.
+"""Applies the correction of `scaffold` in the built-in trainer, and measures the mean gradient.
 
-For each round, `learner.algorithms.scaffold` supplies a `Correction` with two vectors. Its
-`gradient` is added to the gradient of every step, against client drift. Its `lookahead`, the step
-of an outer momentum, is added to the weights once. In return, the algorithm needs the mean of the
-round's uncorrected gradients. Training scripts do the same in
-`gossipd.script.correction.gradients`.
+For each round, `learner.algorithms.scaffold` supplies a `Correction`. In return, it needs the mean
+of the round's uncorrected gradients. Scripts do the same in `gossipd.script.correction.gradients`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Chooses the device that trains (the owner's setting `learner.device`), and keeps each peer's
-random states on it.
-
-The *owner* is the person who runs the peer. A `Message` describes a problem, and its `Remedy` says
-what to do. Both have a text for the terminal, and under `page=` a text for the web UI. The first
-argument of a LearnerError is its kind.
+"""Chooses the device that trains (`learner.device`), and keeps each peer's random states on it.
 
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
@@ -48,7 +43,6 @@ def choose(name: str) -> torch.device:
     for device in accelerators():
         if str(device) in (name, f"{name}:0") and _works(device):
             return device
-    # The named device is not usable. Raise an error; do not fall back to the CPU.
     working = ", ".join(["cpu", *(str(device) for device in accelerators() if _works(device))])
     remedy = f"If there should be one, {CHECK}"
     if name.partition(":")[0] not in ACCELERATORS:
@@ -69,7 +63,7 @@ def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
     `setting` is `learner.device`, and `used` is the chosen device. `last` is the device on which
     this peer has trained before, or ''.
     """
-    # Only "auto" can fall back to the CPU. This warning keeps that from happening in silence.
+    # Only "auto" can fall back to the CPU.
     if setting != "auto" or used != CPU:
         return NO_MESSAGE
     if last not in ("", "cpu"):
@@ -113,7 +107,7 @@ class RandomStates:
     def __init__(self, state: Tensor, device: torch.device) -> None:
         """`state`: a random state of the CPU, uint8. The device's first state follows from it."""
         self._device = device
-        # The CPU's state, followed by the device's state unless the device is the CPU.
+        # The CPU's state comes first.
         self._states: list[Tensor] = []
         self.restore({"random": state})
 

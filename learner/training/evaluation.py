@@ -1,21 +1,14 @@
-"""Computes accuracy, loss and the task's other metrics of a model on held-out data.
+"""Computes accuracy, loss and the task's other metrics of a model on held-out records.
 
-This takes two steps, because the metrics cost more than a small model's forward pass. `evaluate`
+This takes two calls, because the metrics cost more than a small model's forward pass. `evaluate`
 computes accuracy and loss, and can keep up to KEPT_OUTPUTS outputs. `scored` computes the other
-metrics from these outputs.
+metrics from these outputs, and compares the model with the constant answer.
 
-A *figure* is a metric. The *constant answer* ignores the inputs, and predicts the class frequencies
-or the mean; the model is compared with it. A *group* is the records of one person. The held-out
-records have two halves: the *choosing* half selects the best model, and the *reporting* half gives
-unbiased metrics of it. *Baseline* here means the baseline hazard of a survival model.
+The held-out records have two halves: the *choosing* half selects the best model, and the
+*reporting* half gives unbiased metrics of it.
 
-The model is evaluated in evaluation mode, without gradients. Afterwards each module has its
-previous mode, so a frozen BatchNorm stays frozen.
-
-*Held-out* records are not trained on; a *sample* is a record. The *task* is the kind of prediction,
-such as classification or survival. An `Objective` computes the task's loss, and a `Scoring`
-computes its metrics. `Predictions` are a model's outputs together with the targets. A *portion* is
-a batch for evaluation. A *script* is a user's own training program.
+The model runs in evaluation mode, without gradients. Afterwards each module has its previous mode,
+so a frozen BatchNorm stays frozen.
 """
 
 from __future__ import annotations
@@ -48,8 +41,8 @@ from learner.training.objective import Objective
 PORTION = 64  # samples whose losses are computed at a time
 # 32 MiB: the outputs of 4 million samples with 2 classes, or of 8,000 with 1,000 classes.
 KEPT_OUTPUTS = 1 << 23
-# Each checkpoint has the baseline, so it must be cheap. It is computed from this many input values,
-# but from at least FEW_FOR_BASELINE samples if the data have them.
+# Each checkpoint of a survival model has the baseline hazard, so that must be cheap. It is computed
+# from this many input values, but from at least FEW_FOR_BASELINE samples if the data have them.
 VALUES_FOR_BASELINE = 1 << 23
 FEW_FOR_BASELINE = 2000
 
@@ -215,7 +208,6 @@ def scored(
             return {}
         return scoring.figures(of.only(chosen)) | {"records": int(chosen.sum())}
 
-    # Score the model and the constant answer, on all records and on the halves.
     figures = scoring.figures(predicted)
     main = scoring.task.main_figure(predicted.width)
     scores = Scores(
@@ -281,8 +273,8 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
 
 
 def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
-    """Return the number of groups, followed by the number of groups in each class that occurs. For
-    survival data, the second number counts the groups with an event.
+    """Return the number of groups of records, followed by their number in each class that occurs.
+    For survival data, the second number counts the groups with an event.
     """
     # Number the groups from 0. Without group ids, each record is its own group.
     groups = torch.arange(len(predicted))
@@ -300,7 +292,7 @@ def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:
 
 
 def _with_groups(predicted: Predictions, data: Dataset) -> Predictions:
-    """Add the group ids of the kept held-out samples to the predictions, if the data have ids."""
+    """Add each kept record's group id to the predictions, if the data have groups of records."""
     if (groups := data.test_groups) is None:
         return predicted
     kept = kept_samples(len(groups), predicted.width)
@@ -377,7 +369,7 @@ def losses(
     objective: Objective = Objective(),  # noqa: B008 (frozen)
     portion: int = PORTION,
 ) -> Tensor:
-    """The loss of each sample, float32 [n], on the CPU, computed for a `portion` at a time."""
+    """The loss of each sample, float32 [n], on the CPU, computed `portion` samples at a time."""
     if not objective.task.has_own_losses:
         return objective.losses(predictions(model, x, y, objective=objective).outputs, y.cpu())
     device = next(model.parameters()).device

@@ -1,19 +1,8 @@
 """Computes gradients and evaluates models for the built-in trainer.
 
-`Computation` is the interface. `OneModule` implements it for one peer with any torch module.
-`ManyPeers` implements it for many simulated peers in one batched computation. `ValuesOnly` is a
-stub for plain numbers that are only averaged. A model is a row of the matrix x; its *layout* says
-where each tensor is in that row. An `Objective` computes the task's loss.
-
-gossipd's network for tables has three layers of its own. `Bends` expands the input columns into
-many features. `Beside` holds a linear layer, and appends that layer's activations to its input.
-`SiteIntercepts` adds a bias that depends on the data owner.
-
-Rules kept here:
-- models and gradients are flat vectors in the layout's order; the gradient of a buffer is zero;
-- both implementations compute the same function and differ only by rounding. `ManyPeers` is for
-  models of plain layers, which depend only on weights and batch; models with randomness or
-  statistics (dropout, BatchNorm) need `OneModule`.
+`Computation` is the interface. `OneModule` implements it for one peer with any torch module, and
+`ManyPeers` for many simulated peers in one batched computation. Both compute the same function, and
+differ only by rounding. A gradient is a flat vector like a model, with zeros for the buffers.
 """
 
 from __future__ import annotations
@@ -40,7 +29,11 @@ from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
 from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_state
 
-# Cheap layers that depend only on weights and input: computing many peers at once is faster.
+# Cheap layers that depend only on weights and input: computing many peers at once is faster. Layers
+# with randomness or statistics (dropout, BatchNorm) need `OneModule`.
+# The last three are from gossipd's network for tables. `Bends` expands the input columns into many
+# features. `Beside` holds a linear layer, and appends that layer's activations to its input.
+# `SiteIntercepts` adds a bias that depends on the site.
 PLAIN = (
     nn.Sequential, nn.Linear, nn.Flatten, nn.Identity, nn.ReLU, nn.LeakyReLU, nn.Tanh, nn.Sigmoid,
     nn.GELU, nn.SiLU, nn.ELU, Bends, Beside, SiteIntercepts,
@@ -111,9 +104,9 @@ class OneModule:
         computation runs on the model's device. `random` is the first state of the CPU's random
         generator.
 
-        If `secret` is given, each step with differential privacy draws a new random state from it.
-        A dropout mask depends on a record's position in the batch, so masks must be neither known
-        nor repeated.
+        If `secret` is given, each step of a private job draws a new random state from it. A dropout
+        mask depends on a record's position in the batch, so masks must be neither known nor
+        repeated.
         """
         self._secret = secret
         self._model = model
@@ -125,12 +118,11 @@ class OneModule:
         self._random = RandomStates(random, self._device)
         self._trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
         self._still_layers = still_layers(model)  # they are not trained, and stay in eval mode
-        # For DP-SGD, choose the function that clips each record's gradient and sums them up. It
-        # depends on the kind of model (`learner.training.per_record`).
+        # For DP-SGD: the function that clips each record's gradient, and sums them up.
         self._clip_and_sum = per_record.of_module
         if per_record.is_sequence(model):
             self._clip_and_sum = per_record.of_sequence
-        elif any(isinstance(layer, Body) for layer in model.modules()):  # a pretrained encoder
+        elif any(isinstance(layer, Body) for layer in model.modules()):  # the model has a base
             self._clip_and_sum = per_record.one_by_one
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
@@ -380,7 +372,7 @@ class ManyPeers:
 
 
 class ValuesOnly:
-    """Peers with the model `values`, which has no loss (algorithm consensus)."""
+    """A stub for the model `values`: numbers that the algorithm `consensus` only averages."""
 
     def __init__(self, model: nn.Module, layout: Layout) -> None:
         self._model = model

@@ -1,10 +1,8 @@
 """Runs the membership inference attack of `learner.privacy.meter` on this peer's own model.
 
-It shows how well a neighbour could recognise this peer's training records from its messages.
-
-The attack compares two models on the same records: the model that the peer sends after its local
-steps, and the *mixed* model after averaging with the neighbours. *Members* are a sample of the
-training records, and *others* are a sample of the held-out records.
+The attack compares two models: the one that the peer sends after its steps, and the mixed one. It
+compares them on *members*, a sample of the training records, and on *others*, a sample of the
+held-out records.
 """
 
 from __future__ import annotations

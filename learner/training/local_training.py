@@ -1,9 +1,7 @@
 """The interfaces through which algorithms and the learner's session use local training.
 
-There are two implementations: the built-in `Trainer`, and `ScriptTrainer`, which lets the owner's
-own training *script* take the steps (`learner.script`). A trainer holds the models of n peers as
-the rows of a matrix x, [n, d]; n is above 1 only in simulations. A *site* is one peer with its
-data. A *private* job trains with differential privacy.
+There are two implementations: the built-in `Trainer`, and `ScriptTrainer`, which lets a script take
+the steps (`learner.script`).
 """
 
 from __future__ import annotations
@@ -77,9 +75,7 @@ class RunsAhead(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Correction:
-    """What the algorithm `scaffold` adds in one round. Both tensors are bfloat16 [n,
-    layout.trained].
-    """
+    """What `scaffold` adds in one round. Both tensors are bfloat16 [n, layout.trained]."""
 
     gradient: Tensor  # added to the gradient of each step, against client drift
     lookahead: Tensor  # the outer momentum's move; added to the weights once, in the first step

@@ -1,14 +1,7 @@
-"""Chooses the noise for the remaining steps of a job with differential privacy (DP-SGD).
+"""Chooses the noise multiplier for the remaining steps of a private job.
 
-The learner calls this for the daemon's command ScheduleNoise. Two privacy budgets (ε, δ) apply: the
-job's budget for this run, and the owner's limit over all jobs on these data.
-`learner.privacy.budget` does the accounting. *Noise* is the noise multiplier, and *rate* is the
-probability that a record is in a step's batch.
-
-The command has:
-- `taken`: all private steps on these data so far, as (whether of this run, noise, rate, count);
-- `epsilon`, `delta`: the owner's limit; `epsilon` is 0 if there is none;
-- `declared`: an ε that this run has spent in addition to these steps.
+Two privacy budgets (ε, δ) apply: the job's budget for this run, and the owner's limit over all jobs
+on these data. `learner.privacy.budget` does the accounting.
 """
 
 from __future__ import annotations
@@ -25,7 +18,7 @@ NO_EPSILON = 1e-6  # an ε so small that it allows no step
 
 
 def choose_noise(trainer: LocalTraining, job: Job, command: ScheduleNoise) -> NoiseScheduled:
-    """Plan the noise, let the trainer use it from now on, and return the reply to the command.
+    """Choose the noise, let the trainer use it from now on, and return the reply to the command.
     Raises LearnerError.
     """
     round_steps = trainer.round_steps

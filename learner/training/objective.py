@@ -1,7 +1,6 @@
 """Computes a job's loss, and sets the floating-point precision of the forward pass.
 
-The loss depends on the job's *task*, such as classification or regression. `gossipd.tasks.task`
-defines the tasks and the shapes of their outputs and targets.
+`gossipd.tasks.task` defines the shapes of each task's outputs and targets.
 """
 
 from __future__ import annotations

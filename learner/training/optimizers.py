@@ -1,19 +1,15 @@
 """The optimizer classes, the learning rate schedule and the L2 penalty of the built-in trainer.
 
-The penalty (`optimizer.penalty`) is a Gaussian prior on the weights, so it matters less the more
-training records there are. A *site* is one peer with its data. The *constant answer* is a baseline
-that ignores the inputs: it predicts the class frequencies, or the mean.
-
-Rules kept for the penalty:
-- the penalty is divided by the number of training records of all sites. So the sites together
-  minimise the same objective as one site with all records;
+The penalty is a Gaussian prior on the weights, so it matters less the more training records there
+are. Its rules:
+- it is divided by the number of training records of all sites. So the sites together minimise the
+  same objective as one site with all records;
 - the bias of the last layer is not penalized. Otherwise the predicted probability of a rare event
   would be pulled towards one half;
-- the penalty is multiplied by the *loss ratio*: the model's loss divided by the constant answer's
-  loss. So noisy targets get a strong penalty and clear targets a weak penalty, as in ridge
-  regression, where the best penalty is proportional to the variance of the noise;
-- a job with differential privacy does not use the loss ratio, because no privacy noise protects its
-  losses.
+- it is multiplied by the *loss ratio*: the model's loss divided by the constant answer's loss. So
+  noisy targets get a strong penalty and clear targets a weak penalty, as in ridge regression, where
+  the best penalty is proportional to the variance of the noise;
+- a private job does not use the loss ratio, because no privacy noise protects its losses.
 """
 
 from __future__ import annotations
@@ -108,9 +104,7 @@ class Penalty:
         outputs: int,
         device: torch.device,
     ) -> None:
-        """`targets` has the training targets of each peer. `outputs` is the number of model
-        outputs. `layout` says where each tensor is in a model's flat vector of d values.
-        """
+        """`targets` has each peer's training targets. `outputs` is the number of model outputs."""
         self._job = job
         self._targets = targets
         self._outputs = outputs
@@ -130,7 +124,6 @@ class Penalty:
     ) -> Tensor:
         """Return `gradients` plus the gradient of the penalty, float32 [n, d].
 
-        - `x`: the models, float32 [n, d].
         - `losses`: each model's loss on its current batch, [n].
         - `records`: for each model, the number of training records of all sites.
         - `batch`: the batch size.

@@ -1,15 +1,12 @@
-"""Skips batches that would wreck the model (`training.guard`), in one peer's built-in trainer.
+"""The guard of the built-in trainer: skips batches that would wreck the model (`training.guard`).
 
 A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
 is covered. Scripts take their steps themselves: see `gossipd.script.guard.outliers`.
 
-Theory of operation. A gradient far larger than the recent ones is suspicious. The trainer then
-*rehearses* its next steps twice, with and without that batch, and undoes both tries. The batch
-is replaced only if the model is worse with it, or if a value is not finite.
-
-"Far larger" always means by more than the factor JUMP. *Running statistics* are the means and
-variances that layers such as BatchNorm update in each forward pass. An *accident* is a batch that
-was replaced, or whose effect was limited. A *private* job is one with differential privacy.
+Theory of operation. A gradient that exceeds the recent ones by more than the factor JUMP is
+suspicious. The trainer then *rehearses* its next steps twice, with and without that batch, and
+undoes both tries. The batch is replaced only if the model is worse with it, or if a value is not
+finite. An *accident* is a batch that was replaced, or whose effect was limited.
 
 Rules kept here:
 - a suspicion costs only time: without evidence of harm, training gives the same bits;
@@ -18,7 +15,7 @@ Rules kept here:
   used: BatchNorm's statistics are put back, and Adam gets its gradient at the usual size;
 - a single batch does not raise the limit, so a bad record is caught in every epoch;
 - after MAX_REPLACED successive batches, the cause is no single record. The next one is used;
-- private jobs have no such guard. Their clipping bounds each record, and another batch would spend
+- private jobs have no guard. Their clipping bounds each record, and another batch would spend
   privacy that was not counted.
 """
 
@@ -70,7 +67,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """What happened in a trial of the next steps."""
+    """What happened in one try of the next steps."""
 
     losses: list[float]  # the loss of each step
     gradient: float  # the median norm of the gradients
@@ -165,8 +162,8 @@ class BatchGuard:
                 batch = replace(batch, gradients=batch.gradients * (reference_norm / gradient_norm))
                 is_limited = True
         # 4. The statistics have jumped. Undo the batch's effect on them if normal batches leave
-        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is normal²
-        # < new · old.
+        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is
+        # normal² < new · old.
         if (
             statistics_jumped
             and without_batch.statistics**2 < statistics_norm * statistics_norm_before

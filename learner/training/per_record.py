@@ -1,6 +1,6 @@
-"""Clips the gradient of each single record and sums the results, as DP-SGD needs it (Abadi et al.,
-"Deep learning with differential privacy", CCS 2016, Algorithm 1).
+"""Clips the gradient of each single record to the norm `clip`, and sums the results, for DP-SGD.
 
+The source is Abadi et al., "Deep learning with differential privacy", CCS 2016, Algorithm 1.
 `learner.training.gradients` chooses one of four methods:
 - `of_module` works for every model: it computes each record's gradient from that record alone;
 - `of_sequence` is faster. It computes with all records at once, so it is only for layers that treat
@@ -8,13 +8,11 @@
 - `one_by_one` is for the networks of other libraries, whose code vmap cannot run;
 - `of_linear_layers` is for many simulated peers at once.
 
-A *slope* is the gradient of the loss with respect to a layer's output. Only the forward pass has
-the job's precision: in bfloat16, rounding the sum would let a record count for more than `clip`.
+Only the forward pass has the job's precision: in bfloat16, rounding the sum would let a record
+count for more than `clip`.
 
-A *record* is one training example. `clip` is the largest norm that one record's gradient may have.
-An `Objective` computes the losses, and `objective.computing` sets the precision. In shapes, b
-counts the records, i a layer's inputs, o its outputs, n the models and d their weights. `Bends` and
-`Beside` are layers of gossipd's network for tables.
+A *slope* is the gradient of the loss with respect to a layer's output. In shapes, b counts the
+records, i a layer's inputs, and o its outputs.
 """
 
 from __future__ import annotations

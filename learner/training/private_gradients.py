@@ -1,12 +1,8 @@
 """Computes differentially private gradients, as in DP-SGD (`privacy.mechanism = "records"`).
 
-A *record* is one training example. A `Computation` computes gradients for the models of n peers at
-once, where each model is a vector of d values.
-
 Rules kept here:
 - each step clips every record's gradient and adds noise, before any other code sees the gradient.
-  So momentum, averaging, compression and defences against Byzantine peers only process what is
-  already private;
+  So momentum, averaging, compression and robust rules only process what is already private;
 - nothing that a layer computes from several records, such as the statistics of BatchNorm, may get
   into the model.
 """
@@ -43,7 +39,7 @@ class PrivateGradients:
         job: Job,
         frozen: Tensor | None = None,
     ) -> None:
-        """`frozen` marks the model's values that are not trained, bool [d], as in `Trainer`."""
+        """`frozen`, bool [d], is true for the model's values that are not trained."""
         self._compute = compute
         self._random = random
         self._job = job

@@ -1,36 +1,22 @@
 """The built-in trainer: takes local optimizer steps for one peer, or for many peers at once.
 
-Algorithms call it through the interface `LocalTraining`. The *laboratory* simulates many peers in
-one process. A *site* is one peer with its data, and a `part` is its index in the data partition.
-With `training.round_s`, rounds go *by the clock*: they have a fixed duration, not a fixed number of
-steps. A round *rests* if it has no steps, so that the peer only averages its model with others.
-
-A model is one flat vector of d values. Its first `layout.trained` values are the parameters, and
-the rest are buffers, such as BatchNorm's statistics. The *penalty* is an L2 regularisation term.
-The *merge* is the final averaging, which gives all peers the same model.
-
 After `begin`, an algorithm trains in one of three ways:
-- `run` takes ordinary optimizer steps;
+- `run` takes ordinary optimizer steps, to which `scaffold` adds its `Correction`;
 - `gradients` returns a gradient and takes no step, for an algorithm with its own update rule;
 - `mean_gradients` returns a gradient that the peers average, and `apply` takes a step with that.
 
-The algorithm `scaffold` changes the steps of `run` by a `Correction` with two vectors. One is added
-to every gradient, so that the model does not drift towards this peer's own data. The other is added
-to the weights once in a round. It is the step of an *outer momentum*, a momentum of the changes of
-the averaged model from round to round.
-
 Rules kept here:
-- the models are the rows of one float32 matrix x [n, d]. A peer in the network has n = 1, the
-  laboratory may have thousands. Every operation treats each row separately, so the results agree;
+- every operation treats each row of x separately, so live peers and the laboratory agree;
 - batches and random numbers come from each peer's own generators, derived from (seed, part);
 - the round and the step in it determine the learning rate, so that joining and resumed peers have
   the same rate as the others;
-- the records of all sites (`use_sites`) determine the penalty and the length of a round, and their
-  number may scale the rate. A round keeps the figures with which it began, also when it is resumed;
+- the records of all sites (`use_sites`) determine the penalty and the length of a round, and the
+  number of sites may scale the rate. A round keeps the numbers with which it began, also when it is
+  resumed;
 - x, gradients and the optimizer's state are on one device; the batches' indices, and the losses
   that `take_progress` returns, are on the CPU;
-- steps that are taken during an exchange (`ahead`) are kept beside x until the next round
-  begins. So x is a round's model as without them, for evaluations, snapshots and the merge;
+- steps that are taken during an exchange (`ahead`) are kept beside x until the next round begins.
+  So evaluations, snapshots and the merge see a round's model without them;
 - `between_steps` is called between two batches, where `state` can be saved;
 - `state` and `restore` include everything that later steps depend on, so that a resumed run is
   bit-identical to an uninterrupted one.
@@ -126,8 +112,8 @@ class Trainer:
         shares: Tensor | None = None,
     ) -> None:
         """`batches` and `samples` (the number of training records) have one entry for each peer.
-        `frozen`, bool [d], marks the values that never change. `shares`, float32, has a factor of
-        the learning rate for each value of the parameters.
+        `frozen`, bool [d], is true for the values that never change. `shares`, float32, has a
+        factor of the learning rate for each value of the parameters.
         """
         self.x = x
         self.layout = layout
@@ -149,14 +135,12 @@ class Trainer:
         self._schedule_step = 0
         self._schedule_step_at_begin = 0  # its value after the last `begin` or `restore`
         self._losses: list[Tensor] = []  # each step's losses [n], until `take_progress`
-        self._rests = False  # whether this round has no steps
+        self._rests = False
         # The number of samples that the first peer has drawn since the round began or was resumed.
         self.drawn = 0
         self.lr_share = 1.0  # a factor of the scheduled rate; a round by the clock sets it
-        # Replaces batches that would harm the model. Only a peer in the network gets a guard.
-        self.guard: BatchGuard | None = None
-        # For the algorithm `scaffold`, which adds a correction to each gradient. It is off until
-        # `correct_by` is called. The buffers are allocated when they are first needed.
+        self.guard: BatchGuard | None = None  # only a live peer gets one
+        # The correction is off until `correct_by`. Its buffers are allocated at their first use.
         self._correction = GradientCorrection()
         self._correction_buffers: Correction | None = None
         # The steps that were taken during the last exchange, until the next `begin` adds them.
@@ -197,8 +181,8 @@ class Trainer:
 
     @property
     def lr(self) -> float:
-        """The learning rate of the next step, by the job's schedule. By the clock, sites take
-        different numbers of steps, so all steps of a round use the rate of the round's middle.
+        """The learning rate of the next step, by the job's schedule. In rounds by the clock, sites
+        take different numbers of steps, so all steps of a round use the rate of the round's middle.
         """
         step = self._schedule_step
         steps = self.round_steps
@@ -225,8 +209,7 @@ class Trainer:
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
         """Set the learning rate factor, the round length and the batch size from (records, count)
-        of all sites. `training.rows` is the total of records as the job's author has stated it. It
-        takes precedence over the records that the sites report."""
+        of all sites."""
         training = self._training
         # Until the sites are known (`sites` is None), a private job assumes its smallest number of
         # peers, and any other job assumes one site.
@@ -235,8 +218,8 @@ class Trainer:
         self._sites = sites
         self._lr_factor = self._optimizer_settings.factor(count)
         # Each peer's estimate of the total number of records at all sites. It is the job's `rows`,
-        # or else the reported total, or else assumes that all sites are as large as this one. It is
-        # never below the peer's own number.
+        # which the leader has stated, or else the reported total. Without both, it assumes that all
+        # sites are as large as this one. It is never below the peer's own number.
         self._records = [
             max(1, own, training.rows or (sites[0] if sites else count * own))
             for own in self.samples
@@ -290,7 +273,7 @@ class Trainer:
         loss_count_before = len(self._losses)
         # Move the schedule to the start of the next round.
         self._schedule_step = self._round * self.round_steps
-        # The outer momentum's step depends on the running exchange, so it comes after these steps.
+        # The lookahead depends on the running exchange, so it comes after these steps.
         self._correction.delay = steps
         yield steps
         # Store what the steps have done, and then undo them.
@@ -318,7 +301,7 @@ class Trainer:
 
     def _corrected(self, gradients: Tensor) -> Tensor:
         """Apply scaffold's correction in place, if it is on, and return `gradients`. In one step of
-        a round, this also moves the weights by the outer momentum.
+        a round, this also adds the lookahead to the weights.
         """
         trained = self.layout.trained
         self._correction.apply(gradients[:, :trained], self.x[:, :trained])
@@ -453,7 +436,7 @@ class Trainer:
             "round": torch.tensor([self._round]),
         }
         tensors |= {"x": self.x, **position}
-        # The sites' figures are saved only if something depends on them: the length of a round, the
+        # The sites' numbers are saved only if something depends on them: the length of a round, the
         # penalty, or the learning rate.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
