@@ -1,9 +1,7 @@
-"""Shrinks a checkpoint by removing the tensors that only further training needs, such as the
-optimizer's state. The model stays. No torch, so the daemon can call this.
+"""Shrinks a checkpoint to its model, by removing the tensors that only further training needs.
 
-A checkpoint is a safetensors file: the header's length, a JSON header, and the tensors' bytes.
-There are two formats. Format 2 has a CRC-32 of each tensor and of the `CheckpointMetadata`. Format
-1, up to gossipd 0.5.0, has one SHA-256 of everything. SHA-256 takes three times as long, and
+Checkpoints have two formats. Format 2 has a CRC-32 of each tensor and of the `CheckpointMetadata`.
+Format 1, up to gossipd 0.5.0, has one SHA-256 of everything. SHA-256 takes three times as long, and
 without a key it too detects only accidents. Files of format 1 can be read, but are never rewritten.
 """
 

@@ -1,4 +1,4 @@
-"""Read the metadata of checkpoint files without loading their tensors. No torch.
+"""Reads the metadata of checkpoint files without loading their tensors.
 
 A checkpoint is a safetensors file: eight bytes with the length of a JSON header, the header, and
 raw numbers. `CheckpointMetadata` is stored as JSON in the header's metadata.
@@ -34,11 +34,11 @@ class NoCheckpoint(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class CheckpointMetadata:
-    """A checkpoint's metadata. A *run* is one training of a job."""
+    """A checkpoint's metadata."""
 
     round: int  # the completed rounds of the checkpoint's run
     job: str  # the run's job as it was submitted, in JSON
-    layout: str  # a digest of the names, shapes and dtypes of the model's tensors
+    layout: str  # the digest of the model's layout
     trained: int  # the rounds that have trained the model, earlier runs included
 
     def to_json(self) -> str:

@@ -1,20 +1,9 @@
-"""Decides whether a model beats the *constant answer*, and if not, names the likely cause and fix.
+"""Decides whether a model beats the constant answer, and if not, names the likely cause and fix.
 
-The constant answer is a baseline that ignores the inputs: it predicts the class frequencies, or the
-mean, for every record. A model's *lead* is its advantage over that baseline, in standard errors.
-`Scores` has the metrics of both on the held-out records: the model's in `all`, and the baseline's
-in `constant`. Its `groups` counts these records, but those of one person only once. Its `dead` is
-the largest fraction of a layer's ReLU units that are always 0.
-
-A survival model predicts the time to an *event*. It has the metric `c_index`, and Cox's loss, which
-compares the records with each other.
-
-A model is *ahead* if its outputs follow the targets more closely than chance explains, and its loss
-or accuracy is better too. The second condition is needed because a nearly dead network can rank the
-records correctly and still give them all the same answer.
-
-Each message has two wordings: one for the command line, and one (`page=`) for the study's page in
-the browser. Live peers and simulations use the same rule. No torch.
+A model's *lead* is its advantage over the constant answer on the held-out records, in standard
+errors. A model is *ahead* if its lead is more than chance explains, and its loss or accuracy is
+better too. The second condition is needed because a nearly dead network can rank the records
+correctly and still give them all the same answer. Live peers and simulations use the same rule.
 """
 
 from __future__ import annotations
@@ -50,7 +39,7 @@ def is_ahead(scores: Scores) -> bool:
     """Whether the model is better than the constant answer, beyond chance."""
     is_more_accurate = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
     min_gain = NOTICEABLE
-    if "c_index" in scores.all:
+    if "c_index" in scores.all:  # a survival model
         # Cox's loss grows with the number of records, but a model's improvement of it does not.
         min_gain /= math.log(2 + scores.groups)
     return scores.lead >= LEAD and (
@@ -118,7 +107,7 @@ def is_unclear(scores: Scores) -> bool:
 
 
 def _events(scores: Scores) -> int:
-    """Return the number of held-out groups with an event. This is only for survival data."""
+    """For survival data, return the number of held-out groups of records that have an event."""
     return scores.counts["all"][-1]
 
 
@@ -164,8 +153,8 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
         if job.privacy.active:
             cause = "the noise of privacy outweighs the records"
             return _because(cause, f"{lower_rate}, or raise privacy.epsilon", page=LESS_NOISE)
-        # The owner's own training script may use another loss function. So its training loss is no
-        # evidence of a rate that is too high.
+        # A script may use another loss function. So its training loss is no evidence of a rate that
+        # is too high.
         if not job.trains_script or not has_finite_loss:
             return _because(
                 "its training loss is higher too, so the learning rate is too high", lower_rate

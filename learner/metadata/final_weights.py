@@ -1,10 +1,7 @@
 """Reads and stores the final weights of a run as plain bytes, for a peer that has missed the run.
 
-A *run* is one training of a job. If a run of the owner's training script ends while a peer is away,
-that peer fetches the final weights from a neighbour. The neighbour's daemon reads them from its
-checkpoint with this module, which needs no torch.
-
-The weights are float32 values in the order of the model's *layout* (the list of its tensors). The
+If a script's run ends while a peer is away, that peer fetches the final weights from a neighbour,
+whose daemon reads them from its checkpoint. They are float32 values in the layout's order. The
 receiving peer keeps them in a file beside its runs' folders: one line with the layout's digest, and
 then the values.
 """

@@ -1,4 +1,4 @@
-"""Formats a model's metrics (*figures*) for its owner, and for an exported file. No torch.
+"""Formats a model's figures for its owner, and for an exported file.
 
 A model that was chosen by its figures looks too good on the records that chose it. So the figures
 say on which records the model was chosen (`chosen_on`):
@@ -6,9 +6,6 @@ say on which records the model was chosen (`chosen_on`):
 - OTHER: it was chosen on one half of them, and the figures are of the other half;
 - SAME: it was chosen on the records of the figures. This happens only with a script's own numbers,
   which gossipd cannot split in halves, and with best models of earlier releases.
-
-The *constant answer* is a baseline that ignores the inputs. A *script* is the owner's own training
-program. A *group* is the records of one person.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ TOO_GOOD = "it was chosen on the records that report it, so its figures are too 
 # - "figures": its metrics, by name;
 # - "constant": the constant answer's metrics, by name;
 # - "main": the name of the most important metric, and "title": its title;
-# - "records", "groups": on how many the metrics were measured; 0 if unknown;
+# - "records", "groups": how many records, and groups of records, were measured; 0 if unknown;
 # - "chosen_on": see above;
 # - "event": the positive class, and "unit": the unit of the predicted column;
 # - "text": a summary for people.

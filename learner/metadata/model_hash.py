@@ -1,4 +1,4 @@
-"""Computes the hash that identifies a model. It covers the tensors, not the metadata. No torch."""
+"""Computes the hash that identifies a model. It covers the tensors, not the metadata."""
 
 from __future__ import annotations
 

@@ -1,17 +1,10 @@
-"""The texts that tell a data owner what a study's *totals* reveal to the other sites.
+"""The texts that tell an owner what a study's totals reveal to the other sites.
 
-A *study* is a job among named data owners, its *sites*. A total is an exact sum over all sites,
-from which the study's statistics and evaluation (its *answer*) are computed. With three or more
-sites, random *masks* hide each site's part of a total. *Table 1* describes the patients, by outcome
-or by treatment *arm*. The *threshold* is the fewest records on which a shared number may rest.
+`revealed` assembles them. The study package computes the totals, but these texts are in the core,
+because an owner reads them before approving a job (docs/studies/totals.md).
 
-The study package computes the totals. These texts are in the core, because an owner reads them
-before approving a job (docs/studies/totals.md). No numpy.
-
-The function `revealed` assembles these texts from the constants below. `job.study.expected` has the
-sites that are expected to take part, and only the sites of a *closed* study get its results.
-*Held-out* records are not trained on. A *script* is the owner's own program. *Secure aggregation*
-masks the model updates during training; it is separate from the masks of totals.
+With three or more sites, random masks hide each site's part of a total. These masks are separate
+from those of secure aggregation, which hide the updates during training.
 """
 
 from __future__ import annotations
@@ -190,7 +183,7 @@ def why_none_left_out(job: Job, sites: int) -> str:
 
 
 def asked_threshold(job: Job) -> int:
-    """Return the threshold for small numbers that a job asks its sites for, or 0."""
+    """Return the threshold for small cells that a job asks its sites for, or 0."""
     return job.statistics.least_records if job.has_statistics else 0
 
 

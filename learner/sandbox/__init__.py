@@ -1,1 +1,5 @@
-"""Confine a process that runs code from a job, with Linux's Landlock and seccomp. Free of torch."""
+"""The sandbox for code that came with a job, from another peer. It imports no torch.
+
+To *confine* a process is to put it into the sandbox. Start reading at `confinement`, which combines
+Linux's Landlock (`landlock`, `readable`) with a seccomp filter (`seccomp`).
+"""

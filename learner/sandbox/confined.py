@@ -1,8 +1,7 @@
 """Runs a Python module in the sandbox, with access only to the files that it needs.
 
-`learner.sandbox.confinement.program` builds the command: `python -m learner.sandbox.confined REACH
-MODULE …`. REACH lists the files and folders that the module may use. It is a
-`learner.sandbox.confinement.Reach` as JSON. Further arguments go to the module.
+`confinement.program` builds the command: `python -m learner.sandbox.confined REACH MODULE …`. REACH
+is a `Reach` as JSON. Further arguments go to the module.
 """
 
 from __future__ import annotations

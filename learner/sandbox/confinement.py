@@ -1,13 +1,11 @@
-"""Puts a process into a sandbox before it runs code that came with a job, from another peer.
+"""Confines a process before it runs code that came with a job.
 
-To *confine* a process is to put it into the sandbox. Its *reach* is the files and folders that it
-may still use. The *owner* is the person who runs this peer. A parent process, such as the daemon,
-starts a child with `program` and `environment`, and the child then calls `confine`.
+A parent process, such as the daemon, starts a child with `program` and `environment`, and the child
+then calls `confine`.
 
-On Linux, the kernel's Landlock limits the process to the files that it needs (`readable`). A
-seccomp filter blocks the network, access to other processes, and those changes of files that
-Landlock does not check. Both limits hold for all threads and processes that the process starts, and
-cannot be undone.
+On Linux, Landlock limits the process to the files that it needs (`readable`). A seccomp filter
+blocks the network, access to other processes, and those changes of files that Landlock does not
+check. Both limits hold for all threads and processes that the process starts, and cannot be undone.
 
 Rules kept here:
 - the process has only one thread when it is confined, because other threads would stay free;
@@ -185,8 +183,7 @@ def unconfined_refusal(code_setting: str, config_file: object) -> Message:
     """Say why other people's code may not run on this system, if the system has no sandbox.
 
     The message is empty if the owner may be asked to approve such code. `code_setting` is the value
-    of the setting learner.code, and `config_file` is the file that has it. A message's `page=`
-    wording is for the browser page.
+    of the setting learner.code, and `config_file` is the file that has it.
     """
     if HAS_SANDBOX or code_setting == UNCONFINED:
         return NO_MESSAGE

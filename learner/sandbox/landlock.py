@@ -1,8 +1,7 @@
 """Limits the files that this process may use, and its signals, with Linux's Landlock.
 
-Landlock is a sandbox in the kernel that needs no privileges (see `man 7 landlock`). A process
-builds a *ruleset*, in which each *rule* gives *rights*, such as to read, for one path. Then it
-restricts itself to that ruleset. `learner.sandbox.confinement` calls this module.
+Landlock needs no privileges (`man 7 landlock`). A process builds a ruleset, in which each rule
+gives rights, such as to read, for one path. Then it restricts itself to that ruleset.
 
 Newer versions of Landlock know more rights. All rights that the kernel's version knows are refused,
 unless a rule gives them. What that version does not know is left to `learner.sandbox.seccomp`.

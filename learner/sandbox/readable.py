@@ -1,8 +1,7 @@
-"""Finds the files that a process in the sandbox must read: system software, modules, and data.
+"""Finds the files that a confined process must read: system software, modules, and data.
 
-`learner.sandbox.confinement` passes the result to Landlock, the sandbox of the Linux kernel. A path
-is *open* if the process may read it, and *closed* otherwise. *Secrets* are folders that must stay
-closed, such as those with a peer's keys.
+A path is *open* if the process may read it, and *closed* otherwise. *Secrets* are folders that must
+stay closed, such as those with a peer's keys.
 
 Rules kept here:
 - Python finds the same packages as without the sandbox. But people also keep private files in the

@@ -1,13 +1,11 @@
 """Blocks the system calls that Landlock does not cover, with a seccomp filter (`man 2 seccomp`).
 
-Landlock is the part of the sandbox that limits access to files. `learner.sandbox.confinement`
-installs both. A *filter* is a small program in classic BPF, which the Linux kernel runs before each
-system call. It allows the call, or makes it fail. A *step* is one instruction of that program, and
-a *rule* is the steps that decide about one system call.
+The filter is a small program in classic BPF, which the kernel runs before each system call. A
+*rule* is the instructions that decide about one call.
 
-A filter sees the number of a call and its arguments, but no path and no other memory. So it refuses
-`chmod` for all files, also for those of the process itself, and it cannot tell a child from another
-process.
+The filter sees the number of a call and its arguments, but no path and no other memory. So it
+refuses `chmod` for all files, also for those of the process itself, and it cannot tell a child from
+another process.
 
 Rules kept here:
 - a call that is newer than the tables below fails as if it did not exist. So a new kernel allows
@@ -143,8 +141,8 @@ SINGLE: dict[str, Numbers] = {
     "pidfd_send_signal": (424, 424),
 }
 
-# From linux/seccomp.h and linux/filter.h. A step is (operation, steps to skip if the comparison is
-# true, steps to skip if it is false, operand).
+# From linux/seccomp.h and linux/filter.h. An instruction is (operation, instructions to skip if the
+# comparison is true, instructions to skip if it is false, operand).
 Step = tuple[int, int, int, int]
 SET_SECCOMP = 22  # PR_SET_SECCOMP
 FILTER = 2  # SECCOMP_MODE_FILTER
@@ -275,14 +273,14 @@ def _for_each_call(
 
 
 def _fail(error: int) -> Step:
-    """Return the step that skips the call and gives it this errno. With 0, the call seems to
+    """Return the instruction that skips the call and gives it this errno. With 0, the call seems to
     succeed.
     """
     return (RETURN, 0, 0, 0x00050000 | error)
 
 
 def _if(argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFFFF) -> list[Step]:
-    """Return steps that end the filter with `then` if an argument of the call is one of `values`.
+    """Return instructions that end the filter with `then` if a call's argument is in `values`.
 
     `argument` is the argument's index, from 0. Only its bits in `mask` are compared.
     """
@@ -300,7 +298,7 @@ def _unless(
 
 
 def _load(argument: int, mask: int) -> list[Step]:
-    """Return steps that load the lower 32 bits of an argument, and apply `mask`. The kernel reads
-    no more than these bits of any argument that is tested here.
+    """Return instructions that load the lower 32 bits of an argument, and apply `mask`. The kernel
+    reads no more than these bits of any argument that is tested here.
     """
     return [(LOAD, 0, 0, ARGUMENTS_AT + 8 * argument), (AND, 0, 0, mask)]
