@@ -1,8 +1,4 @@
-"""Reads the metrics and predictions that a training script sends to the learner.
-
-A *training script* is the owner's own program, which trains and evaluates in another process. Its
-messages can hold anything, so this module limits them. They call metrics *figures*.
-"""
+"""Reads and limits the metrics and predictions from a script, whose messages can hold anything."""
 
 from __future__ import annotations
 

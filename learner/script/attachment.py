@@ -1,13 +1,4 @@
-"""Admits a training script to this learner, and keeps the script's copy of the model up to date.
-
-A *script* is the owner's own training program, in another process. It introduces itself with a
-*hello*, and gets a *welcome* with the descriptors of the *shared model*: the weights in shared
-memory. Scripts come and go during a run. This module checks each new script, and remembers which
-changes of the shared model the script has not loaded yet.
-
-The caller is `learner.script.trainer`, which gives the script its *turns*: the local steps between
-two exchanges. A model *grows* when a script trains more layers than before.
-"""
+"""Admits a script to this learner, and tracks which changes of the shared model it must load."""
 
 from __future__ import annotations
 

@@ -1,11 +1,9 @@
-"""Scales a training script's updates in a job whose rounds have a fixed duration.
+"""Scales a script's updates in rounds by the clock.
 
-A *script* is the owner's own training program, and a *turn* is its local steps between two
-exchanges of models. With `training.round_s`, the script ends its turn when the time is over
-(`gossipd.script.optimization.by_clock`), so a fast peer takes more steps than a slow peer. To
-balance this, `ScriptTrainer` multiplies each turn's change of the weights by a factor that this
-module computes. The result is as if all peers had taken the same number of steps, the *effective
-steps* (`learner.job.pace`).
+The script ends its turn when the time is over (`gossipd.script.optimization.by_clock`), so a fast
+peer takes more steps than a slow peer. To balance this, `ScriptTrainer` multiplies each turn's
+change of the weights by a factor that this module computes. The result is as if all peers had taken
+the same number of steps, the *effective steps* (`learner.job.pace`).
 
 A turn can be cut short, for example when the script ends. Its factor is then limited to the factor
 of a full-length turn, so that a few steps are not blown up to a whole round's update.
@@ -35,10 +33,8 @@ FLOWER_IGNORES_CLOCK = OwnerMessage(
 
 
 def check_follows_clock(hello: Hello) -> None:
-    """Raise LearnerError (script) if a script cannot end its turns by the clock. `hello` is the
-    script's first message; older releases do not send `follows_clock`.
-    """
-    if hello.follows_clock is None:
+    """Raise LearnerError (script) if a script cannot end its turns by the clock."""
+    if hello.follows_clock is None:  # old releases do not send the field
         raise LearnerError("script", SCRIPT_TOO_OLD)
     if not hello.follows_clock:
         raise LearnerError("script", FLOWER_IGNORES_CLOCK)
@@ -57,18 +53,12 @@ class Scaling:
 
 
 class TurnClock:
-    """Computes the scaling of each turn, and remembers how many steps recent turns had.
-
-    Attributes:
-    - `effective`: the effective steps, which the caller sets before each round; 0 if unknown;
-    - `counted`: the number of steps that the last turn was scaled to; 0 if there was no turn;
-    - `scale`: the total factor of that scaling.
-    """
+    """Computes the scaling of each turn, and remembers how many steps recent turns had."""
 
     def __init__(self) -> None:
-        self.effective = 0
-        self.counted = 0
-        self.scale = 1.0
+        self.effective = 0  # the effective steps, set by the caller before each round; 0 if unknown
+        self.counted = 0  # the number of steps that the last turn was scaled to; 0 without a turn
+        self.scale = 1.0  # the total factor of that scaling
         self._momentum = 0.0  # the optimizer's momentum coefficient, if it restarts in each round
         self._turns = pace.ScriptTurns()
         self._whole_turn_steps: deque[int] = deque(maxlen=pace.RECENT)
@@ -91,7 +81,7 @@ class TurnClock:
     def end_turn(self, done: Message) -> Scaling:
         """Compute the scaling of a turn with at least one step.
 
-        `done` is the script's report of the turn. These keys are used:
+        These keys of `done` are used:
         - "steps": the number of steps that it took;
         - "momentum": its momentum coefficient β, or 0 if the momentum does not restart in each
           round;

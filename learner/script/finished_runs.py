@@ -1,9 +1,8 @@
-"""Loads the final model of a finished run, for a training script that asks for that run.
+"""Loads the final model of a finished run, for a script that asks for that run.
 
-A *script* is the owner's own training program, and a *run* is one training of a job. A script can
-make several runs, such as the folds of a cross-validation. If it asks for a run that has ended, it
-gets the final model in place of training. The script names the run in its *hello*, its first
-message; the daemon has told it the name (`daemon.job.scripts.finding`).
+A script can make several runs, such as the folds of a cross-validation. It names the run in its
+hello; the daemon has told it the name (`daemon.job.scripts.finding`). If that run has ended, the
+script gets the final model in place of training.
 
 The model comes from the run's last checkpoint. If the run ended without this peer, it comes from a
 file that a neighbour has sent, whose name begins with RECEIVED. If the last checkpoint was lost,

@@ -1,16 +1,11 @@
-"""Exports a training script's model as a folder that transformers or PEFT can load.
+"""Exports a script's model as a folder that transformers or PEFT can load.
 
-The learner has only the weights; the rest of the model is known to the owner's script. So the
-script sends an *archive*: a zip file with the library's configuration files and a *recipe*, which
-lists the tensors to save (`gossipd.exports.archive`). `keep` stores the archive in the run's
-folder. `assemble` later combines it with a file of exported weights.
+The learner has only the weights. So the script sends an *archive*: a zip file with the library's
+configuration files and a *recipe*, which lists the tensors to save (`gossipd.exports.archive`).
+`keep` stores the archive in the run's folder. `assemble` later combines it with a file of exported
+weights.
 
-A run has one archive for each *layout* (the names and shapes of the exchanged tensors), because the
-run's best model may date from before more layers were unfrozen.
-
-The *learner* is gossipd's process that averages the weights, and the *daemon* is the process that
-starts it. The *owner* runs the peer. A *run* is one training of a job; in this file, `run` is the
-path of its folder, and `folder` is the export.
+A run has one archive for each layout, because its best model may date from before the model grew.
 """
 
 from __future__ import annotations
@@ -108,7 +103,7 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
                 tensor = _frozen_tensor(archive, source, dtype, shape)
             tensors[name] = tensor.to(dtype)
         checkpoint.export_tensors(folder / recipe["weights"], tensors, metadata)
-    # Step 3: copy the library's configuration files. A *member* is a file in the zip archive.
+    # Step 3: copy the library's configuration files.
     for member, (name, _) in zip(members, sizes, strict=True):
         with archive.open(member) as stream, (folder / name).open("xb") as copy:
             shutil.copyfileobj(stream, copy)

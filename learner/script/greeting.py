@@ -1,12 +1,7 @@
-"""Decides whether a training script may take part in a job, and builds the answer to it.
+"""Compares a script's hello with the job, and refuses it or builds its welcome and its warnings.
 
-A *script* is the owner's own training program. When it connects to the learner, it sends a *hello*
-that describes it. The learner refuses the script, or answers with a *welcome* and perhaps with
-warnings. `gossipd.script.transport.handshake` has the fields of both messages. This module compares
-the hello with the job's settings; `learner.script.run_model` checks the script's model.
-
-The *correction* is what the algorithm `scaffold` adds to each gradient against client drift. A
-*private* job trains with differential privacy.
+`gossipd.script.transport.handshake` has the fields of both messages. `learner.script.run_model`
+checks the script's model.
 """
 
 from __future__ import annotations
@@ -94,7 +89,7 @@ def read_hello(message: Message) -> Hello:
 
 def check_hello(job: Job, hello: Hello) -> None:
     """Raise LearnerError (script) if a script cannot take its steps as the job needs them."""
-    # An experiment is a series of runs, such as folds. A script must say which run it wants.
+    # In an experiment, a script must say which run it wants.
     if job.experiment.number and not hello.run:
         raise LearnerError("script", NO_RUN.format(job.experiment))
     if script_mu(job) and not hello.has_nesterov_momentum:
@@ -104,7 +99,7 @@ def check_hello(job: Job, hello: Hello) -> None:
 
 
 def warnings_for(job: Job, hello: Hello) -> list[str]:
-    """List what the owner of an accepted script has to know about its part in the job."""
+    """List what the owner of an accepted script has to know."""
     warnings = privacy_warnings(job, hello)
     if reason := why_uncorrected(job, hello):
         warnings.append(UNCORRECTED.format(reason))
@@ -112,7 +107,7 @@ def warnings_for(job: Job, hello: Hello) -> list[str]:
 
 
 def privacy_warnings(job: Job, hello: Hello) -> list[str]:
-    """List warnings about what a script reveals, and about its part in a private job."""
+    """List warnings about what a script reveals, and about its steps in a private job."""
     has_told_samples = hello.samples > 1  # 1 stands for an unknown number
     if job.algorithm.name == SCAFFOLD and weighs_records(job) and has_told_samples:
         return [SAMPLES_ARE_SHARED.format(hello.samples)]
@@ -134,10 +129,9 @@ def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> W
     If `needs_weights` is true, the run begins with the script's weights.
     """
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
-    # A segment is one block of shared memory. Old scripts expect at most two, in a fixed order.
+    # Old scripts expect at most two segments, in a fixed order.
     list_names = segment_names if hello.reads_segment_names else released_names
-    # With a delay, the script trains on during an exchange, which needs more shared memory. A
-    # plan, which gossipd chooses for slow connections, can introduce a delay later.
+    # An overlap needs more shared memory, and a plan can introduce one later.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))
     return Welcome(
         pid=os.getpid(),

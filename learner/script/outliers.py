@@ -1,12 +1,7 @@
-"""The learner's part in `training.guard`, which keeps a training script's harmful updates from
-being sent to other peers. A *script* is the owner's own training program; `ScriptTrainer` calls
-this module with `done`, the script's report of each turn. A *private* job is one with differential
-privacy.
+"""The learner's side of a script's guard, which keeps harmful updates from being sent.
 
-A *turn* is the script's local steps between two exchanges. To *hold back* a turn is to discard it,
-so that its round has no steps. The script judges its own steps by their losses or gradients
-(`gossipd.script.guard.outliers`). The learner reports those findings to the owner, and holds back
-the turns that it can judge by itself.
+The script judges its own steps by their losses or gradients (`gossipd.script.guard.outliers`). The
+learner reports those findings to the owner, and holds back the turns that it can judge by itself.
 
 Rules kept here:
 - a turn that is not finite is held back;
@@ -108,7 +103,7 @@ class TurnGuard:
         turn.
         """
         # `sizes` has the script's measurements. "rate" is its mean learning rate times the square
-        # root of the number of trained values. "share" is the factor that a round of fixed duration
+        # root of the number of trained values. "share" is the factor that a round by the clock
         # applies to the learning rate.
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)

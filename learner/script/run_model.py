@@ -1,20 +1,15 @@
-"""Holds the model of a run that training scripts train, and checks that each new script fits it.
+"""Holds the model of a run that scripts train, and checks that each new script fits it.
 
-A *script* is the owner's own training program. Scripts can end and restart during a run, and each
-describes its model in a *hello*. The *layout* is the names and shapes of the tensors. *Properties*
-are further values that must be equal at all peers, such as the class names.
-
-A *run* is one training of a job. The *learner* is gossipd's process that averages the weights; it
-shares their memory (`SharedModel`) with the script. *Frozen* weights are not trained or sent, so
-only their hashes are compared. *Secure aggregation* hides each member's update in a sum.
+Besides the layout, a model has *properties* that must be equal at all peers, such as the class
+names. Frozen weights are not sent, so only their hashes are compared.
 
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
   that a restarted peer can give its model to other peers before its script is back;
-- a script that trains more layers than before (the model *grows*) gets new shared memory. The run
-  switches to that memory when the script has written its weights there;
-- with secure aggregation, all members have one *joint* model, and every member can fetch it. So the
-  joint model takes no weights that a script has trained outside a round.
+- a model that grows gets new shared memory. The run switches to that memory when the script has
+  written its weights there;
+- with secure aggregation, every member can fetch the joint model. So the joint model takes no
+  weights that a script has trained outside a round.
 """
 
 from __future__ import annotations
@@ -77,9 +72,8 @@ class RunModel:
     def __init__(self, job: Job, layout: Layout | None) -> None:
         """`layout` is the layout of an earlier script, or None. Raises LearnerError (model)."""
         self.properties: Properties = {}
-        """What must be equal at all peers besides the layout, as the first script said it."""
         self.frozen_hashes: tuple[str, ...] = ()
-        """The hashes of its frozen weights (`gossipd.script.model.frozen`)."""
+        """The hashes of the script's frozen weights (`gossipd.script.model.frozen`)."""
         self.optimizer: dict[str, str] = {}
         """The settings of its optimizers."""
         self.has_weights = False  # whether the shared memory has been filled with weights
@@ -212,9 +206,7 @@ class RunModel:
             self._shared.close()
 
     def _new_memory(self, layout: Layout) -> SharedModel:
-        """Create the shared memory for a layout. It needs more room if SCAFFOLD corrects the
-        gradients, or if the script may go on training during an exchange (a delay or a plan).
-        """
+        """Create the shared memory for a layout. A correction or an overlap needs more room."""
         corrects = self._job.algorithm.name == SCAFFOLD
         has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
         return SharedModel(layout, has_delay=has_delay, corrects=corrects)

@@ -1,8 +1,4 @@
-"""The learner's end of the connection to a training script (`gossipd.script.protocol`).
-
-A *script* is the owner's own training program. It connects to a local socket and sends a *hello*.
-The server refuses it, or answers with a *welcome* and the descriptors of shared memory
-(*segments*). A *turn* is the script's local steps between two exchanges of models.
+"""The learner's end of the connection to a script, on a local socket (`gossipd.script.protocol`).
 
 Rules kept here:
 - only one script is attached at a time, and a second script is refused with the reason. A script
@@ -52,8 +48,8 @@ class ScriptServer:
     ) -> None:
         """Listen at `path`. Raises LearnerError (disk) if that fails.
 
-        - `greet` answers a hello with the welcome and the file descriptors, or raises LearnerError
-          to refuse the script.
+        - `greet` answers a hello with the welcome and the segments' descriptors, or raises
+          LearnerError to refuse the script.
         - `keep` gets the descriptor of the file that comes with a message of the kind `folder`.
         - `run` is the name of the current run.
         - `give_earlier` answers a script that asks for another, finished run. It may raise

@@ -1,12 +1,7 @@
-"""The model's weights in memory that the learner shares with a training script.
+"""The shared model and its segments, and its layout in checkpoints.
 
-A *script* is the owner's own training program, in another process. Both processes map the same
-*segments* of shared memory. The model is one flat vector of d values; its *layout* has the names
-and shapes of the tensors in it. The first `layout.trained` values are parameters, and the rest are
-buffers. With the algorithm `scaffold`, two more segments hold the script's mean gradient and the
-*correction* that it must add to its gradients.
-
-This module also stores the layout in checkpoints, and reads it back.
+The first `layout.trained` values of the model are parameters, and the rest are buffers. With
+`scaffold`, two more segments hold the script's mean gradient and the correction.
 """
 
 from __future__ import annotations
@@ -43,8 +38,8 @@ class SharedModel:
     def __init__(self, layout: Layout, *, has_delay: bool, corrects: bool = False) -> None:
         """Create the segments (`gossipd.script.transport.segments`).
 
-        `has_delay` is true if the script may train during an exchange, and `corrects` is true if
-        the job corrects gradients. Raises LearnerError (model) if there is too little memory.
+        `has_delay` is true if the script may have an overlap, and `corrects` is true if the job
+        corrects gradients. Raises LearnerError (model) if there is too little memory.
         """
         size_bytes = BYTES_PER_VALUE * layout.dimension
         try:
@@ -61,8 +56,7 @@ class SharedModel:
         self.correction: Correction | None = None
         if segments.gradient is not None and segments.correction is not None:
             self.gradient = _row(segments.gradient, torch.float32, layout.trained)
-            # The segment `correction` holds two vectors: what the script adds to each gradient, and
-            # then the `lookahead`, which it adds to its weights once in a round.
+            # The segment `correction` holds both vectors of a `Correction`, one after the other.
             lookahead = segments.correction[torch.bfloat16.itemsize * layout.trained :]
             self.correction = Correction(
                 _row(segments.correction, torch.bfloat16, layout.trained),

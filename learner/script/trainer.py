@@ -1,13 +1,4 @@
-"""Lets the owner's training script take the local steps, in place of the built-in trainer.
-
-The script runs in its own process, and shares the model `x` with the learner in memory. A *turn* is
-the script's local steps between two exchanges. The learner sends the message `turn`; the script
-trains and answers `done`; the learner checks the turn, and lets the script `write` its weights to
-`x`.
-
-The *guard* holds back (discards) a turn that would wreck the model. A *private* script trains with
-differential privacy. On a slow network, a *plan* can make one turn cover several rounds (its
-*span*), and let the script train on during the exchange (the *overlap*, or *delay*).
+"""Lets a script take the local steps, in place of the built-in trainer.
 
 The messages of one turn:
 
@@ -17,16 +8,11 @@ The messages of one turn:
     write    ------------------> copies its weights to `x`, and answers `written`
     or undo  ------------------> loads `x` again, and answers `undone` (the guard's decision)
 
-A round *rests* if it has no steps, so that the peer only mixes (averages) its model with others. A
-job may end with such rounds, in which the models *settle*. An *unmixed* turn is in `x` already, but
-its round has not been mixed yet. A *correction* is what the algorithm `scaffold` adds to the
-script's gradients.
-
 Rules kept here:
 - the model `x` does not change while the script works. So snapshots, exports and checkpoints during
   a turn give the model of the last completed round, and the script trains on meanwhile;
-- at the end of a turn the script writes its weights to `x`. A turn that fails before then changes
-  nothing. If the script ends while it writes, only some tensors of `x` have this turn's values;
+- a turn that fails before `write` changes nothing. If the script ends while it writes, only some
+  tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
 - a script that has ended before the job leaves its last model, which further rounds mix;
 - a turn that the guard holds back changes nothing, and has no steps;
@@ -92,10 +78,8 @@ EVALUATION_S = 600.0  # after this time, a round has no evaluation
 
 
 class ScriptTrainer:
-    """Lets a training script do the local steps of one peer.
-
-    It has the interface of the built-in trainer (`LocalTraining`), which can hold n models at once.
-    So tensors have a first dimension of length 1 here.
+    """The `LocalTraining` of one peer with a script. That interface can hold n models at once, so
+    tensors have a first dimension of length 1 here.
     """
 
     # The caller needs no copy of `x` to undo a `run` that fails, because the steps change only the
@@ -113,11 +97,11 @@ class ScriptTrainer:
         wait: Callable[[str], None],
     ) -> None:
         """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints, and
-        `part` the index of this peer's share if the job splits one data set. `known` is the layout
+        `part` the index of this peer's part if the job splits one data set. `known` is the layout
         of an earlier script; without it, wait for the first one. `wait` is called regularly
         meanwhile, with the reason. Raises LearnerError."""
         self.model = RunModel(job, known)  # owns the shared memory with `x`
-        # With training.round_s, turns end after a fixed time, and the clock scales their changes.
+        # In rounds by the clock, it scales the change of each turn.
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
         self.is_held_back = False  # whether the guard has discarded this round's turn
@@ -138,20 +122,18 @@ class ScriptTrainer:
         self._progress = Progress(None, 0)  # the losses and steps that are not reported yet
         # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
         self._unmixed: UnmixedTurn | None = None
-        self._is_working = False  # whether a turn is under way
-        self._rests = False  # whether this round has no steps
+        self._is_working = False
+        self._rests = False
         # A round usually has one call of `run`, and so one turn. A user's algorithm may make more.
         self._requested_steps = 0  # the sum of the arguments of `run` in this round
         self._finished_steps = 0  # the steps that the script took in this round's finished turns
-        self._last_turn_s = 0.0  # the duration of the last turn, in seconds
+        self._last_turn_s = 0.0
         self._noise = 0.0  # the noise multiplier of a private script
         self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
         # Whether the shared memory has scaffold's correction for the next turn.
         self._has_correction = False
         # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
         self._has_gradient = False
-        # The script's state, and the socket to it. `_script.hello` is the message in which the
-        # script has described itself when it attached.
         self._script = AttachedScript(job, self.model, part=part, path=path, run=run)
         self._server = self._script.server
         if known is None:
@@ -259,7 +241,7 @@ class ScriptTrainer:
 
     @property
     def steps_left(self) -> int:
-        """The part of training.local_steps that `run` has not asked for yet.
+        """How many of training.local_steps `run` has not asked for yet.
 
         The steps of an interrupted turn do not count, because the script takes them again. The span
         is left out: `turn` names it, and the script multiplies by it.
@@ -361,8 +343,8 @@ class ScriptTrainer:
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
         # Remember the turn, so that it is not repeated after a restart from a checkpoint. With
-        # secure aggregation (`is_joint`), a checkpoint has the model from before the turn, so the
-        # turn must be repeated.
+        # secure aggregation, a checkpoint has the model from before the turn, so the turn must be
+        # repeated.
         if done["steps"] and not self._script.has_ended and not self.model.is_all_or_nothing:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
@@ -394,7 +376,7 @@ class ScriptTrainer:
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
-        # A script with gossipd 0.5.0 expects the correction in another part of the shared memory.
+        # A script with gossipd 0.5.0 expects the correction in another segment.
         if self._has_correction and not self._script.hello.reads_segment_names:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
@@ -440,7 +422,7 @@ class ScriptTrainer:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:
-        """Record what the script reports in `done`: whether it has ended, how many samples it has
+        """Note what the script reports in `done`: whether it has ended, how many samples it has
         drawn, its steps, its loss and its other metrics.
         """
         script = self._script
@@ -508,11 +490,9 @@ class ScriptTrainer:
         """
         scaling = Scaling() if self.clock is None else self.clock.end_turn(done)
         parameters = self.x[:, : self.layout.trained]
-        # `stretch` is the factor for the change. Only a factor other than 1 needs the old
-        # parameters. `carry` and `counts` let the script scale its momentum to match (see
-        # `Scaling`).
         start = None if scaling.stretch == 1 else parameters.clone()
         self.mark_joint(False)
+        # `carry` and `counts` let the script scale its momentum to match the stretch.
         self._server.send("write", carry=scaling.carry, counts=scaling.counts)
         written = self._server.receive("written")
         self._has_gradient = bool(written.get("gradient"))
@@ -521,8 +501,8 @@ class ScriptTrainer:
         if self.optimizer_kind == damping.SGD and self._job.model.personal:
             self.optimizer_kind = damping.ADAPTIVE
         if start is not None:
-            # `parameters` is a view of `x`, so it has the new values now. This computes start +
-            # stretch · (new − start).
+            # `parameters` is a view of `x`, so it has the new values now. This computes
+            # start + stretch · (new − start).
             self.put(start.lerp_(parameters, scaling.stretch), (slice(0, self.layout.trained),))
 
     def correction_buffers(self) -> Correction:
@@ -602,11 +582,11 @@ class ScriptTrainer:
 
     @property
     def is_joint(self) -> bool:
-        """Whether `x` is marked as an averaged model. Any change of `x` removes the mark."""
+        """Whether `x` is known to be an averaged model. Any change of `x` clears this flag."""
         return self._script.is_joint
 
     def mark_joint(self, is_joint: bool = True) -> None:
-        """Set that mark."""
+        """Set `is_joint`."""
         self._script.is_joint = is_joint
 
     def reset_optimizer(self) -> None:

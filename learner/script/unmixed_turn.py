@@ -1,7 +1,4 @@
-"""Stores in a checkpoint that a training script has done a round's steps, which are not mixed yet.
-
-A *script* is the owner's own training program. A *turn* is its local steps between two exchanges;
-after the turn, the model is *mixed* (averaged) with the neighbours' models.
+"""Stores in a checkpoint that a script has taken a turn whose round is not mixed yet.
 
 A checkpoint between the turn and the mixing has the turn's steps in its weights, but still has the
 number of the previous round. So it also stores an `UnmixedTurn`. A run that resumes from this
