@@ -7,7 +7,18 @@
     outcome = run(job)
     print(outcome.accuracy, outcome.rounds[-1].distance)
 
-The models are the rows of a matrix X, and mixing is `W @ X`. Equal seeds give equal results.
+The models of n peers are the rows of a matrix X, [n, d], and their messages have m values each.
+Mixing is `W @ X`, where a `Round` has the mixing matrix W. Equal seeds give equal results.
+
+Start reading at `run`, and then at `rounds`. These terms are the laboratory's own:
+- the *kind* of a run is "gossip", or a baseline: "local", "centralized" or "federated";
+- the *conditions* are the simulated faults. With *churn*, peers join and leave. A *cut* divides the
+  network into *sides*. On a *slow line*, one transfer takes longer than a round;
+- *liars* are the Byzantine peers. *Added* liars are outside the graph, as further neighbours of
+  every honest peer;
+- a *peer batch* is one algorithm object with its trainer. Either one computes all peers at once, or
+  each peer has its own;
+- a peer's *size* is its number of training records, which the code also calls *samples*.
 """
 
 from learner.lab.conditions import Conditions

@@ -1,9 +1,9 @@
-"""The baseline without any communication: `python -m learner.lab.alone --job FILE.json --parts
-0,1,2`.
+"""The baseline without any communication, as a program.
 
-A *part* is one peer's portion of the job's data set. This trains a model on each given part by
-itself, with the job's algorithm and number of rounds. It prints the held-out accuracies as one JSON
-object.
+    python -m learner.lab.alone --job FILE.json --parts 0,1,2
+
+This trains a model on each given part by itself, with the job's algorithm and number of rounds. It
+prints the held-out accuracies as one JSON object.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Simulates asynchronous peers, which do not wait for each other, in simulated time.
+"""Simulates async peers, which do not wait for each other, in simulated time.
 
-This is part of the *laboratory*, which runs all peers of a job in one process. A *message* is the
-vector that a peer offers to its neighbours, usually its model. An exchange does not change a
-model at once. It leaves a pending *correction*, which the peer adds after its next local work.
+An exchange does not change a model at once. It leaves a pending *adjustment*, which the peer adds
+after its next local work.
 
-Rules kept here, as in an asynchronous job on the network:
-- after its local work, a peer adds the corrections that have arrived, and offers the result as its
+Rules kept here, as in an async job on the network:
+- after its local work, a peer adds the adjustments that have arrived, and offers the result as its
   next message. Then it exchanges messages with its neighbours. A pair exchanges again only after
-  both peers have added the corrections of their last exchange;
-- an exchange gives each of the two peers a correction w · (theirs − mine). So the sum of all
+  both peers have added the adjustments of their last exchange;
+- an exchange gives each of the two peers an adjustment w · (theirs − mine). So the sum of all
   models, or their sum weighted by records, stays the same. Over a one-way edge, only the receiver
   gets one;
 - values that are new in each round, such as gradients, are averaged as they were sent.
@@ -53,9 +52,7 @@ class Correction:
 
 
 class Asynchronous:
-    """Simulates n asynchronous peers. It implements `learner.lab.run.Peers`; its method `step`
-    advances the time by one unit.
-    """
+    """All n peers of an async run. It implements `learner.lab.run.Peers`."""
 
     def __init__(
         self,
@@ -78,11 +75,10 @@ class Asynchronous:
         self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
         part = self.peers[0].part(1)
-        # The ranges of a message that are new in each round, such as gradients.
         self._not_additive = part.not_additive
         self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
-        # Each peer's pending corrections, by neighbour.
+        # Each peer's pending adjustments, by neighbour.
         self._pending: list[dict[int, Correction]] = [{} for _ in parts]
         self.completed = [0] * len(parts)  # the rounds that each peer has completed
         self.losses: list[float | None] = [None] * len(parts)
@@ -90,7 +86,7 @@ class Asynchronous:
         # time.
         self.keeps_local = False
         self.local: Tensor | None = None
-        # For each peer, the mean age of the corrections that it has last added, in its own rounds.
+        # For each peer, the mean age of the adjustments that it has last added, in its own rounds.
         # It is 0 for one from the round just before.
         self.staleness: list[float] = [0.0] * len(parts)
         self.round = 0  # the simulated time, which is not any peer's number of rounds
@@ -171,12 +167,12 @@ class Asynchronous:
             self.losses[peer] = float(progress.losses[0])
 
     def _exchange(self, peer: int, number: int) -> None:
-        """Exchange a peer's new message with each neighbour, unless a correction from their last
+        """Exchange a peer's new message with each neighbour, unless an adjustment from their last
         exchange is still pending. `number` is the peer's round.
         """
         rows = self._weights.at(number).rows  # rows[receiver][sender] is a mixing weight
         for other, weight in rows[peer].items():
-            # Skip a neighbour that has no message yet, or whose correction this peer has not added.
+            # Skip a neighbour that has no message yet, or whose adjustment this peer has not added.
             if other not in self._offered or other in self._pending[peer]:
                 continue
             reverse_weight = rows[other].get(peer)
@@ -191,13 +187,13 @@ class Asynchronous:
                 self._give_correction(other, peer, min(weight / ratio, reverse_weight))
 
     def _give_correction(self, peer: int, other: int, weight: float) -> None:
-        """Store a correction for `peer`, from the newest messages of `peer` and `other`."""
+        """Store an adjustment for `peer`, from the newest messages of `peer` and `other`."""
         self._pending[peer][other] = Correction(
             self._offered[peer], self._offered[other], weight, self.completed[peer]
         )
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
-        """Return a peer's message, float32 [1, m], with its pending corrections added."""
+        """Return a peer's message, float32 [1, m], with its pending adjustments added."""
         corrections = list(self._pending[peer].values())
         self._pending[peer] = {}
         if not corrections:

@@ -1,16 +1,13 @@
-"""Compares four *ways* to train a user's own script, for `gossipd local --compare`: each data owner
-alone, federated averaging, gossipd, and all data pooled. All owners are simulated on this machine.
-If the request has an uplink speed, gossipd's way gets a *plan*: the compression and overlap that
-real peers would choose for that speed. The module runs as a program:
+"""Compares four ways to train a script, for `gossipd local --compare`.
+
+The ways are each owner alone, federated averaging, gossipd, and all data pooled. If the request has
+an uplink speed, gossipd's way gets the plan that real peers would choose for that speed. The module
+runs as a program:
 
     python -m learner.lab.comparison
 
 Standard input has a `Request` as JSON. Each line of standard output is a JSON object with one key:
 `progress`, `result` for a way and a seed, or `error` (`learner.protocol.comparison`).
-
-The *laboratory* is the simulation in `learner.lab`. An owner's *part* is its share of the data.
-*Overlap* is the training steps that are taken while messages travel. A *probe* is a short run that
-only measures. Names that end in `_s` are seconds.
 
 Rules kept here:
 - for each seed, all ways have the same first weights, the same parts and the same steps;
@@ -51,7 +48,8 @@ NO_METRICS = (
     " app, the ClientApp has to evaluate, and the strategy has to ask it to"
 )
 CURVE_POINTS = 20
-PROBE_ROUNDS = 4  # rounds that measure a message's size; the first has no changes to compress yet
+# The rounds of a *probe*, a short run that only measures. The first has no changes to compress yet.
+PROBE_ROUNDS = 4
 
 
 class _Comparison:
@@ -159,7 +157,6 @@ class _Comparison:
         # No plan is made if the job fixes its own exchange, cannot have a plan, or has one owner.
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
             return job
-        # Probe twice: `whole` sends uncompressed messages, and `compressed` sends compressed ones.
         training = self._first_job.training
         short = replace(
             job,

@@ -1,12 +1,7 @@
-"""Simulated network faults for the *laboratory*, which runs all peers of a job in one process.
+"""Simulates network faults: `Conditions` are the settings, and `Faults` applies them.
 
-`Conditions` are the settings, and `Faults` applies them in each round. Peers join and leave
-(*churn*), and groups are *cut* off from the others, at scheduled rounds. Lost messages and late
-peers are drawn at random from the seed. A *line* is a peer's connection. A `Round` has the weights
-by which the peers average their models in one round.
-
-In this file, `count` is the number of peers, and *weights* are mixing weights, not a model's
-parameters. Each method `_impossible_…` yields a text for each mistake in the settings.
+Churn and cuts happen in scheduled rounds. Lost messages and late peers are drawn at random from the
+seed.
 """
 
 from __future__ import annotations
@@ -139,7 +134,7 @@ class Conditions:
 
 
 class Faults:
-    """Apply the conditions round by round; random faults follow from the seed."""
+    """Applies the conditions to `count` peers, round by round."""
 
     def __init__(self, conditions: Conditions, count: int, seed: int) -> None:
         self._conditions = conditions
@@ -162,7 +157,7 @@ class Faults:
         return set(torch.nonzero(self._toss(chance, self._count)).flatten().tolist())
 
     def sides(self, round: int) -> list[list[int]]:
-        """Divide the present peers into the groups that can reach each other in a round."""
+        """Divide the present peers into the sides of a round, whose peers can reach each other."""
         cuts = [apart for first, last, *apart in self._conditions.cuts if first <= round <= last]
         # Two peers can reach each other if they are on the same side of every current cut.
         by_side: dict[tuple[bool, ...], list[int]] = {}
@@ -179,7 +174,7 @@ class Faults:
         return min((at for at in rounds if at > round), default=None)
 
     def without_failed(self, weights: Round, *, push: bool, round: int = 1) -> Round:
-        """Return a round's weights without the exchanges that fail. `push` is true for push-sum."""
+        """Return a round's matrix without the exchanges that fail. `push` is true for push-sum."""
         return weights.without(self.failed(weights, round), push=push)
 
     def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:

@@ -83,7 +83,7 @@ class _Peer:
 
 
 class RealExchanges(Lockstep):
-    """Synchronous peers without liars and slow lines. Each needs its own group (`singly`)."""
+    """Synchronous peers without liars and slow lines. Each is its own peer batch (`singly`)."""
 
     @cached_property
     def _peers(self) -> list[_Peer]:

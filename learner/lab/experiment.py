@@ -1,14 +1,7 @@
 """Reads an experiment file, runs it on all cores, and summarizes the results in a table.
 
-The *laboratory* simulates all peers of a job on one machine. An *experiment* runs a job there many
-times. Its *grid* lists values for some settings, and a *point* of the grid is one combination of
-these values. There is one run for each point, each seed and each *kind*: gossip, or one of the
-baselines (`learner.lab.run`). The commands of `learner.experiments` call this module.
-
-A *script* is a user's own training program. A *base* is a pretrained model on which a job builds.
-To *pin* a base is to write its exact version into the job. *Liars* are simulated Byzantine peers.
-
-An experiment file is TOML:
+The file's *grid* lists values for some settings, and a *point* of the grid is one combination of
+these values. There is one run for each point, each seed and each kind:
 
     name = "ring"
     seeds = [1, 2, 3]
@@ -20,10 +13,8 @@ An experiment file is TOML:
     "gossip.topology" = ["ring", "expander"]
     "optimizer.lr" = [0.01, 0.03]
 
-The main steps are `load` (read the file), `specs` (list the runs), `outcomes` (do the runs) and
-`table` (summarize them). Elsewhere in this file, a variable called `table` is a TOML table, which
-is a dictionary. `setting`, `section` and `found` declare the fields of such a table
-(`learner.schema`); a `found` field is filled in by the program and not by the user.
+The commands of `learner.experiments` call `load` (read the file), `specs` (list the runs),
+`outcomes` (do the runs) and `table` (summarize them).
 """
 
 from __future__ import annotations
@@ -219,9 +210,7 @@ def _script_of(
 
 
 def _unpinned(job: dict[str, Any]) -> dict[str, Any]:
-    """Return a job's table without the pinned version of its base. This is needed if the experiment
-    names another base.
-    """
+    """Return a job's TOML table without its pin, for an experiment that names another base."""
     if not isinstance(model := job.get("model"), dict):
         return job
     return {**job, "model": {key: value for key, value in model.items() if key != "pinned"}}
@@ -416,7 +405,7 @@ def _check(experiment: Experiment, source: str) -> list[Problem]:
 
 
 def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
-    """Merge two nested tables. Where both have a value, that of `over` is taken."""
+    """Combine two nested TOML tables. Where both have a value, that of `over` is taken."""
     both = {
         key: _merged(below[key], value)
         for key, value in over.items()
@@ -426,7 +415,7 @@ def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
 
 
 def _with_value(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
-    """Return a copy of a nested table in which a dotted key, such as 'a.b', has `value`."""
+    """Return a copy of a nested TOML table in which a dotted key, such as 'a.b', has `value`."""
     if key.count(".") >= MAX_LEVELS:
         raise SchemaError([Problem("grid", f"{key:.40}…", TOO_DEEP, "use fewer dots")])
     head, _, rest = key.partition(".")

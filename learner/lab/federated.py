@@ -1,12 +1,10 @@
 """Simulates federated averaging (FedAvg) with a server, as a baseline for gossip training.
 
-The *laboratory* simulates all peers of a job on one machine. Its `learner.lab.run` uses `Federated`
-for runs of the kind "federated". The clients use the same trainers as the peers of a gossip run. A
-client *answers* in a round if it is selected and does not drop out. There are n clients, and a
-model is a vector of d values.
+The n clients use the same trainers as the peers of a gossip run.
 
 Rules kept here:
-- in each round a random fraction of the clients trains the server's model; some of them drop out;
+- in each round a random fraction of the clients trains the server's model. Some of them drop out,
+  and the others *answer*;
 - clients start each round with a fresh optimizer; the job's `algorithm` and `gossip` do not count;
 - the server's model becomes the average of the clients' models, weighted by their samples;
 - if fewer clients than the threshold answer, the server's model does not change.
@@ -137,9 +135,7 @@ class Federated:
 
     @property
     def shared(self) -> Tensor:
-        """The server's model, like `x`, because this baseline has no layers that stay with a
-        client.
-        """
+        """The server's model, like `x`, because this baseline has no personal layers."""
         return self.model
 
     @property
@@ -158,7 +154,6 @@ class Federated:
         samples = self._samples[answers]
         models = torch.cat([trainer.x.cpu() for trainer in self._trainers])
         self.local = models.clone() if self.keeps_local else None
-        # The average of the answering clients' models, weighted by their numbers of samples.
         self.model = (samples / samples.sum())[None] @ models[answers]
         self._take_losses(answers)
 
@@ -201,6 +196,6 @@ class Federated:
         """Store the mean training loss of the clients that have answered."""
         progress = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
         rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in progress]
-        # A user's training script need not report losses.
+        # A script need not report losses.
         if any(losses is not None for _, losses in progress):
             self.losses = [float(torch.cat(rows)[answers].mean())]

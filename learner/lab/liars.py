@@ -1,16 +1,11 @@
 """Simulates Byzantine peers: which peers attack, and what the honest peers receive from them.
 
-The *laboratory* simulates all peers of a job on one machine. Its settings call the attackers
-*liars*. A *message* is the vector of m values that a peer sends to its neighbours in a round,
-usually its model. An attacker sends a *forged* message instead (`learner.attacks`) to its honest
-neighbours, the *victims*. A `Round` has the weights by which the n peers average their messages in
-one round. `learner.lab.rounds` calls this module.
+An attacker sends forged messages (`learner.attacks`) to its honest neighbours, the *victims*.
 
 Rules kept here:
 - an attacker knows all honest messages of the round before it sends its own (the worst case);
-- there are two kinds of attackers. `Liars.peers` are peers of the graph, which train and average
-  like the others. `Liars.each` is a number of *added* attackers, which are outside the graph and
-  are neighbours of every honest peer;
+- `Liars.peers` are peers of the graph, which train and mix like the others. `Liars.each` is the
+  number of added attackers;
 - an added attacker gets the weight of an honest neighbour that has as many neighbours as the
   victim.
 """

@@ -1,20 +1,9 @@
-"""Simulates synchronous peers: in each round all train, and then all average at once.
+"""Simulates sync peers: in each round all train, and then all mix at once.
 
-This is the core of the *laboratory*, which runs all n peers of a job in one process
-(`learner.lab.run`). A model is a vector of d values. A *message* is the vector of m values that a
-peer sends to its neighbours, usually its model. To *mix* is to replace each message by a weighted
-average: `W @ messages`, where a `Round` has the mixing matrix W. The *merge* is the averaging after
-the last round, which makes all models equal.
-
-Other terms:
-- a *group* is one algorithm object with its trainer. Either one group computes all peers at once,
-  or each peer has its own group. The latter is needed if peers join and leave (*churn*);
-- a *liar* is a Byzantine peer, and a *record* is one training sample;
-- a *slow line* is a connection on which one transfer takes longer than a round;
-- some compressions, such as *top-k*, send only the largest changes. The receivers add them to their
-  *public copy* of the sender's message, and mix these copies;
-- `round_of(batch)` runs the phases of a round for a group: `snapshot` trains and returns the
-  messages, and `apply` updates the models from the mixed messages.
+`round_of(batch)` has the two verbs of a peer batch: `snapshot` trains and returns the messages, and
+`apply` updates the models from the mixed messages. Some compressions, such as top-k, send only the
+largest changes. The receivers add them to their *public copy* of the sender's message, and mix
+these copies.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all
@@ -62,7 +51,7 @@ from learner.training.local_training import LocalTraining
 ForEach = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
 """The built-in `map`, or an executor's `map` if the trainers compute in other processes."""
 
-ADDED_LIAR = -1  # the sender's number for a liar that is not a peer of the graph
+ADDED_LIAR = -1  # the sender's number for an added liar
 
 
 class Lockstep:
@@ -89,16 +78,17 @@ class Lockstep:
 
         - `parts`: the indices of each peer's training samples, int64;
         - `alone`: the peers do not learn each other's numbers of records, as in a baseline;
-        - `singly`: each peer gets its own group, even if the conditions do not require that;
+        - `singly`: each peer gets its own algorithm object, even if the conditions do not require
+          that;
         - `trainers`: one for each peer, to replace the trainers that the job describes.
         """
         if liars.flip_labels:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job = job
         self.dataset = dataset
-        # Each peer needs its own group if the peers differ in what a group has only once: whether
-        # it is present, which total of records it knows, and how many steps it takes in a round of
-        # fixed duration.
+        # Each peer needs its own peer batch if the peers differ in what a batch has only once:
+        # whether it is present, which total of records it knows, and how many steps it takes in a
+        # round by the clock.
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
@@ -111,7 +101,7 @@ class Lockstep:
         # A matrix product cannot express robust rules or forged messages. Then each peer mixes
         # alone.
         self._mixes_per_peer = job.robust.active or liars.active
-        self._weights = weights  # the mixing matrices, not the models' parameters
+        self._weights = weights  # the mixing matrices
         # Decides who is present, and which exchanges fail.
         self._faults = Faults(conditions, len(parts), job.seed)
         self._weights.set_present(self._faults.present)
@@ -122,7 +112,7 @@ class Lockstep:
             initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
-        # Keeps the numbers of records that the peers know of each other.
+        # The sizes that the peers know of each other.
         self._sites = Sites(job, parts, liars=liars)
         if not alone:
             self._sites.add(self.present, weights)
@@ -132,11 +122,11 @@ class Lockstep:
         self._masses: list[float] = []
         # The rounds of training in each model. A joining peer takes the number from its neighbours.
         self._rounds_done = [0] * len(parts)
-        self.for_each: ForEach = map  # runs a function on all groups; the caller may replace it
+        self.for_each: ForEach = map  # runs a function on all batches; the caller may replace it
         self.bytes_sent = [0] * len(parts)
         self.message_bytes = 0  # the size of one message in the last exchange
         self.round = 0
-        # Selects the mixing matrix: the number of the round, or of the step within the merge.
+        # Selects the mixing matrix: the number of the round, or of the exchange within the merge.
         self._matrix_number = 0
         self.losses: list[float | None] = [None] * len(parts)  # the last training losses
         # If the caller sets `keeps_local`, `local` has the models from before the last exchange.
@@ -173,7 +163,7 @@ class Lockstep:
 
     @property
     def shared(self) -> Tensor:
-        """All models without their personal layers, which are the layers that are not exchanged."""
+        """All models without their personal layers (`model.personal`)."""
         return (
             take(self.x, self.peer_batches[0].shared_ranges) if self._job.model.personal else self.x
         )
@@ -209,7 +199,7 @@ class Lockstep:
         if self._job.exchanges_over_rounds:
             self._slow_lines.begin(self.round, self._weights.at(self.round), message)
         # 4. The present peers apply their mixed messages. With training.delay, they first take the
-        # steps that a real peer would take during the exchange.
+        # steps of the overlap.
         for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
                 if self._job.runs_ahead(self.round):
@@ -273,17 +263,16 @@ class Lockstep:
 
     def _train(self, presence: list[tuple[Algorithm, bool]]) -> Tensor:
         """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
-        absent peers. `presence` has each group, and whether it is present.
+        absent peers. `presence` has each peer batch, and whether it is present.
         """
         for batch, is_present in presence:
             if is_present:
                 self._sites.tell(batch.trainer)
-                # In a round that `rests`, the peers take no steps and only mix.
                 batch.trainer.begin(self.round, rests=self._job.rests(self.round))
         return self._stacked(list(self.for_each(self._messages_of, presence)))
 
     def _messages_of(self, batch_and_presence: tuple[Algorithm, bool]) -> Tensor:
-        """Let one group train, and return its peers' messages."""
+        """Let one peer batch train, and return its peers' messages."""
         batch, is_present = batch_and_presence
         if not is_present:
             return self._blank(batch)
@@ -342,8 +331,8 @@ class Lockstep:
         now.
         """
         done = self._rounds_done[peer]
-        # A *donor* is a neighbour whose model is taken. It must be at least two rounds ahead, or,
-        # if this peer has never trained, have done one round.
+        # A donor must be at least two rounds ahead, or, if this peer has never trained, have done
+        # one round.
         min_rounds = done + 2 if done else 1
         donors = [
             other
@@ -354,7 +343,7 @@ class Lockstep:
         # A robust average needs more than twice as many models as there may be liars.
         if len(donors) <= (2 * robust.liars if robust.active else 0):
             return
-        # With differential privacy, peers do not reveal their numbers of samples.
+        # In a private job, peers do not reveal their numbers of samples.
         samples = [0] * self.count if self._job.privacy.active else self._samples
         weights = [max(1, samples[o]) * (1.0 + self._rounds_done[o]) for o in donors]
         batch = self.peer_batches[peer]
@@ -364,8 +353,8 @@ class Lockstep:
         self._rounds_done[peer] = max(self._rounds_done[other] for other in donors)
 
     def _batches_and_presence(self, peers: Collection[int]) -> list[tuple[Algorithm, bool]]:
-        """Pair each group with whether its peer is among `peers`."""
-        if len(self.peer_batches) < self.count:  # all peers are in one group, and there is no churn
+        """Pair each peer batch with whether its peer is among `peers`."""
+        if len(self.peer_batches) < self.count:  # all peers are in one batch, and there is no churn
             return [(batch, True) for batch in self.peer_batches]
         present = set(peers)
         return [(batch, peer in present) for peer, batch in enumerate(self.peer_batches)]
@@ -404,7 +393,7 @@ class Lockstep:
         return sent
 
     def _blank(self, batch: Algorithm) -> Tensor:
-        """Return the messages of an absent group, which are zeros."""
+        """Return the messages of an absent peer batch, which are zeros."""
         return torch.zeros(len(batch.trainer), batch.message_values)
 
     def _mixed(self, message: Tensor) -> Tensor:
@@ -505,11 +494,11 @@ class Lockstep:
             start += len(batch.trainer)
 
     def _stacked(self, rows: list[Tensor]) -> Tensor:
-        """Join the groups' rows into one matrix with a row for each peer."""
+        """Join the peer batches' rows into one matrix with a row for each peer."""
         return rows[0] if len(rows) == 1 else torch.cat(rows)
 
     def _by_batch(self, rows: Tensor) -> tuple[Tensor, ...]:
-        """Split a matrix into views of each group's rows. This is the inverse of `_stacked`."""
+        """Split a matrix into views of each peer batch's rows: the inverse of `_stacked`."""
         return torch.split(rows, [len(batch.trainer) for batch in self.peer_batches])
 
 

@@ -1,14 +1,8 @@
 """Runs one job in the laboratory, and measures the peers' models.
 
-The *laboratory* simulates all n peers of a job in one process. `run` is its entry point, for
-experiments and for users' own programs. `build` chooses the class that simulates the peers, and
-`complete` does their rounds. A model is a vector of d values.
-
-The *kind* of a run is "gossip" or one of three baselines (see `run`). To *mix* is to average a
-model with those of the neighbours. The *merge* is the averaging after the last round, which makes
-all models equal. *Liars* are Byzantine peers, and *conditions* are simulated network faults.
-*Personal* layers stay with their peer, and are not exchanged. A *plan* sets the compression and
-timing of exchanges. A *script* is a user's own training program (`learner.lab.script_run`).
+`run` is the entry point, for experiment files and for users' own programs. `build` chooses the
+class that simulates the peers, and `complete` does their rounds. For scripts, see
+`learner.lab.script_run`.
 """
 
 from __future__ import annotations
@@ -290,7 +284,7 @@ def _finish(peers: Peers, outcome: Outcome) -> None:
 
 
 def _merge(peers: Peers, outcome: Outcome) -> None:
-    """Average the peers' models into one. The result is recorded as a further round."""
+    """Average the peers' models into one. The result is noted as a further round."""
     assert isinstance(peers, Lockstep)
     if models_sent := peers.merge():  # 0 if the models were equal already
         outcome.models_sent += models_sent
@@ -399,7 +393,6 @@ def mixing_peers(
     liars = Liars() if alone else liars
     weights: Mixing = NoMixing(len(parts))
     if not alone:
-        # `liars.each` attackers are added to every peer, as further neighbours outside the graph.
         added = liars.each if liars.active else 0
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
@@ -430,8 +423,8 @@ def mixing_peers(
 
 
 def _check_liars_on_slow_lines(job: Job, conditions: Conditions, liars: Liars) -> None:
-    """Raise LearnerError (job) if forged messages would have to travel over *slow lines*, on which
-    a transfer takes several rounds. Liars that only flip their labels forge no message.
+    """Raise LearnerError (job) if forged messages would have to travel over slow lines. Liars that
+    only flip their labels forge no message.
     """
     if conditions.slow and job.exchanges_over_rounds and liars.active and not liars.flip_labels:
         raise LearnerError(

@@ -1,19 +1,15 @@
-"""Runs a job in the laboratory with a user's own training program, the *script*.
+"""Runs a job in the laboratory with a script.
 
-The *laboratory* simulates all peers of a job on one machine. An *owner* is one simulated peer, with
-its own process of the script (`learner.lab.scripts`). Before the run, the first owner's script
-reports its length and its abilities in a *proposal*, from which the job is completed. The *guard*
-rolls back an update that wrecks a model. The *merge* is the averaging after the last round. To
-*pool* is to average all owners' gradients in every step.
-
-The *kind* of a run is gossip, or one of three baselines:
+Each simulated owner has its own process of the script (`learner.lab.scripts`). Before the run, the
+first owner's script reports its run length and its abilities in a *proposal*, from which the job is
+completed.
 
 | kind | what the owners do |
 |---|---|
 | gossip | as on a network: the job's algorithm or the default one, its guard, and the merge |
 | local | each trains alone |
 | federated | FedAvg, weighted by `samples`. Each script keeps its optimizer's state |
-| centralized | they average their gradients in every step (`scripts.pooling`) |
+| centralized | they *pool*: they average their gradients in every step (`scripts.pooling`) |
 """
 
 from __future__ import annotations
@@ -70,7 +66,7 @@ class ScriptOutcome(Outcome):
     step_s: float = 0.0  # The median time of a step at the slowest owner.
     work_s: float = 0.0  # The CPU time that gossipd needs for one owner's round.
     message_bytes: int = 0  # The size of the last whole message.
-    # Whether all scripts support a plan, which adapts the exchanges to slow connections.
+    # Whether all scripts can follow a plan.
     follows_plans: bool = False
     first_weights: Tensor | None = None  # The initial model, float32 [1, d].
     notes: list[str] = field(default_factory=list)  # Remarks about the run, for the user.

@@ -1,15 +1,13 @@
-"""Simulates what peers announce to each other: their numbers of records, and their paces.
+"""Simulates what peers announce to each other: their sizes and their paces.
 
-This is part of the *laboratory*, which runs all peers of a job in one process. A *site* is a peer,
-and its *size* is its number of training records (`learner.job.sizes`). Its *pace* is the number of
-steps that it takes in a round of fixed duration. From all paces follow the *effective steps*, to
-which every peer scales its update (`learner.job.pace`). *Liars* are Byzantine peers, and a *robust
-rule* is a way to average that limits their influence.
+A peer's *pace* is the number of steps that it takes in a round by the clock. From all paces follow
+the *effective steps*, to which every peer scales its update. The arithmetic is in
+`learner.job.sizes` and `learner.job.pace`.
 
 Rules kept here:
 - a peer's records count from its first round to the end of the run, also after it has left;
-- if the job has a robust rule, liars claim the largest possible number of records. Without such a
-  rule they announce the true number, because otherwise they could take all the weight;
+- if the job has a robust rule, liars claim the largest possible size. Without such a rule they
+  announce the true one, because otherwise they could take all the weight;
 - time is simulated. One step of a peer takes the seconds that `conditions.work` gives for it. An
   exchange takes no time, and a round lasts as long as the steps of its slowest peer;
 - all peers learn a new pace at the same moment. Liars announce their true pace.
@@ -47,7 +45,7 @@ class Sites:
         # The size that each peer announces when it joins.
         self._claims = [sizes.announced(job, len(part)) for part in parts]
         self._announced: dict[int, int] = {}  # the claims of the peers that have joined
-        # The claims of liars outside the graph, with negative keys.
+        # The claims of added liars, with negative keys.
         self._outside: dict[int, int] = {}
         self._counted: dict[int, int] = {}  # the sizes as they count, after any limit on claims
         if liars.active and job.robust.active:
@@ -81,19 +79,16 @@ class Sites:
 
 
 class Paces:
-    """The simulated time and the peers' paces. `seconds` is the time since the first round
-    began.
-    """
+    """The simulated time and the peers' paces."""
 
     def __init__(
         self, job: Job, groups: Sequence[Algorithm], work: Sequence[float], *, alone: bool
     ) -> None:
-        """Give each peer a simulated clock, if the rounds have a fixed duration.
+        """Give each peer a simulated clock, if the job has rounds by the clock.
 
         `work` has the seconds of one step for each peer. If it is empty, no time passes, and all
-        peers take `training.local_steps` steps. `groups` are the algorithm objects; with `work` and
-        `training.round_s` there is one for each peer. With `alone`, each peer knows only its own
-        pace.
+        peers take `training.local_steps` steps. With `work` and `training.round_s`, there is one
+        peer batch for each peer. With `alone`, each peer knows only its own pace.
         """
         self._job = job
         self._groups = groups
@@ -102,7 +97,7 @@ class Paces:
         self._is_by_clock = bool(work and job.training.round_s)
         self._own_paces: dict[int, OwnPace] = {}  # decide when a peer announces a new pace
         self._announced: dict[int, Pace] = {}
-        self.seconds = 0.0
+        self.seconds = 0.0  # since the first round began
         if self._is_by_clock:
             for peer, group in enumerate(groups):
                 group.clock = RoundClock(group.trainer, job, partial(self._worked_s, peer))
@@ -130,8 +125,8 @@ class Paces:
     def after(self, round: int, present: Sequence[int], *, transfer: float = 0.0) -> None:
         """After a round's steps: advance the time, and let the `present` peers announce new paces.
 
-        `transfer` is the time that they have waited for a slow connection, as a multiple of the
-        time of their steps.
+        `transfer` is the time that they have waited for a slow line, as a multiple of the time of
+        their steps.
         """
         if self._work:
             self.seconds += (1 + transfer) * max(map(self._worked_s, present))
@@ -143,6 +138,6 @@ class Paces:
 
     def _worked_s(self, peer: int) -> float:
         """Return the simulated seconds that a peer's steps in this round have taken so far."""
-        # If there is only one algorithm object, it computes all peers.
+        # If there is only one peer batch, it computes all peers.
         group = self._groups[peer if len(self._groups) > 1 else 0]
         return group.trainer.steps_done * self._work[peer]

@@ -1,12 +1,7 @@
-"""Simulates exchanges over connections so slow that one transfer takes longer than a round.
-
-This is part of the *laboratory*, which runs all n peers of a job in one process
-(`learner.lab.rounds`). A *line* is a peer's connection. A *message* is the vector of m values that
-a peer sends, usually its model. A `Round` has the weights by which the peers average their messages
-in one round.
+"""Simulates exchanges over slow lines, for `learner.lab.rounds`.
 
 Rules kept here, as on a real network:
-- a pair of peers is slow if one of them has a slow line. It is left out of each round's averaging;
+- a pair of peers is slow if one of them has a slow line. It is left out of each round's mixing;
 - a peer has at most one exchange with a slow partner at a time, so that the transfer has the full
   bandwidth. Among several partners, the one whose last exchange is oldest is next;
 - a completed exchange moves both models by half of the difference between the messages that were
@@ -39,9 +34,7 @@ class SlowLines:
     """Keeps the exchanges over slow lines. `open` has those that are under way."""
 
     def __init__(self, slow: Collection[int], rounds: float) -> None:
-        """`slow` has the peers on slow lines. `rounds` is the duration of one transfer, in
-        rounds.
-        """
+        """`slow` has the peers on slow lines. One transfer takes `rounds` rounds."""
         self._slow = frozenset(slow)
         self._rounds = rounds
         self._last_opened: dict[Pair, int] = {}  # the round in which a pair's last exchange started

@@ -1,11 +1,4 @@
-"""Simulates peers that train with secure aggregation, in which no peer sees another's update.
-
-This is part of the *laboratory*, which runs all n peers of a job in one process. Each round
-computes a real *masked sum* (`learner.sums`): every member hides its update with random masks that
-cancel in the sum. It sends one *share* of that to each member, which adds the shares up to one
-*slice* of the sum, and sends the slice back. The *group* are the members of one sum, and the *joint
-model* is the result that they all have. The *conditions* are the simulated faults; a *cut* divides
-the network into *sides*.
+"""Simulates secure aggregation, with a real masked sum in each round (`learner.sums`).
 
 Rules kept here, as on a real network:
 - a sum needs `training.min_peers` members;
@@ -14,9 +7,9 @@ Rules kept here, as on a real network:
   members that it has seen. Its owner is assumed to approve each new member at once;
 - a late peer is left out, unless there is no sum without it. In a cut network, the largest side
   trains. A peer that was left out takes the joint model as soon as it can;
-- a round ends only if there is a group. Otherwise the peers wait until the conditions change. So
-  the next join, or the end of a cut, then comes earlier than its scheduled round;
-- the peers wait for slow connections, which cost time but change no model.
+- a round ends only if there is a sum group. Otherwise the peers wait until the conditions change.
+  So the next join, or the end of a cut, then comes earlier than its scheduled round;
+- the peers wait for slow lines, which cost time but change no model.
 """
 
 from __future__ import annotations
@@ -44,12 +37,7 @@ from learner.training.device import CPU
 
 
 class MaskedSums(Lockstep):
-    """All n peers of a run with secure aggregation.
-
-    `group` has the members of the last sum. It is unrelated to `groups`, which are the algorithm
-    objects of the base class. `bytes_sent` has the size of all shares and slices that each peer has
-    sent. An algorithm's `memory` is its state between rounds, such as a momentum.
-    """
+    """All n peers of a run with secure aggregation."""
 
     def __init__(
         self,
@@ -84,8 +72,8 @@ class MaskedSums(Lockstep):
         # The round that the schedule of the conditions has reached. It is ahead of `round` after
         # the peers have waited.
         self._schedule_round = 0
-        self.group: list[int] = []
-        self.bytes_sent = [0] * self.count
+        self.group: list[int] = []  # the members of the last sum
+        self.bytes_sent = [0] * self.count  # of all shares and slices, for each peer
 
     def step(self) -> None:
         """Do one round. Raises LearnerError: of the kind "model" if training diverges, and of the
@@ -129,7 +117,7 @@ class MaskedSums(Lockstep):
     def _try_round(self) -> list[int] | None:
         """Train on the largest side of the network, and sum the updates. Sets `group`.
 
-        Returns the peers of that side, or None if they cannot form a group.
+        Returns the peers of that side, or None if they cannot form a sum group.
         """
         side = max(self._faults.sides(self._schedule_round), key=len)
         if len(side) < self._job.peers_needed:
@@ -137,7 +125,7 @@ class MaskedSums(Lockstep):
         self._give_joint_model(side, self.round - 1)
         self.paces.before(self.round, self._sites)
         # Keep the state from before the training, to restore the peers that are left out of the
-        # sum.
+        # sum. An algorithm's `memory` is its state between rounds, such as a momentum.
         starts = [(batch.x.to(CPU, copy=True), dict(batch.memory)) for batch in self.peer_batches]
         message = self._train(self._batches_and_presence(side))
         self.local = self.x.clone() if self.keeps_local else None
@@ -160,8 +148,8 @@ class MaskedSums(Lockstep):
         return side if self.group else None
 
     def _group_of(self, ready: Collection[int]) -> list[int]:
-        """Return the largest group of `ready` peers that all its members accept. It is empty if
-        there are too few.
+        """Return the largest sum group of `ready` peers that all its members accept. It is empty
+        if there are too few.
         """
         group = sorted(ready)
         if set(group) != self._known_members:
@@ -221,7 +209,7 @@ class MaskedSums(Lockstep):
                 self._rounds_done[peer] = round
 
     def _why_stuck(self) -> str:
-        """Explain to the user why no group can ever form."""
+        """Explain to the user why no sum group can ever form."""
         needed = self._job.peers_needed
         present = self.present
         stuck = f"the peers would wait for ever in round {self.round}"
@@ -238,8 +226,8 @@ class MaskedSums(Lockstep):
 
 
 def check_simulated(conditions: Conditions, liars: Liars) -> None:
-    """Raise LearnerError (job) for conditions or Byzantine peers (`liars`) that cannot be simulated
-    with secure aggregation.
+    """Raise LearnerError (job) for conditions or liars that cannot be simulated with secure
+    aggregation.
     """
     if conditions.loss or conditions.one_way_loss:
         key = "loss" if conditions.loss else "one_way_loss"

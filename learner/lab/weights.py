@@ -1,17 +1,13 @@
 """Builds the laboratory's mixing matrices, from the same graphs and weights as on a real network.
 
-The *laboratory* simulates all n peers of a job in one process. In each round every peer *mixes*: it
-takes a weighted average of its own and its neighbours' messages, usually their models. W[i, j] of
-the *mixing matrix* W is the weight that peer i gives to the message of peer j. A peer's *size* is
-its number of training records. *Neighbours outside the graph* are simulated attackers that are
-added to each peer (`learner.lab.liars`). *Push-sum* is an algorithm for directed graphs, in which
-the sender divides its message among its receivers.
+W[i, j] is the weight that peer i gives to the message of peer j. *Neighbours outside the graph* are
+added liars (`learner.lab.liars`).
 
 This is the only module of `learner` that imports `overlay`. It uses only the pure graph functions,
-which need no links or members (docs/reference/architecture.md).
+which need no links or members.
 
-A `complete` graph has n² weights. With thousands of peers it is slow to set up, and the simulated
-faults `miss` and `loss` repeat that work in every round.
+A `complete` graph has n² weights. With thousands of peers it is slow to set up, and the conditions
+`miss` and `loss` repeat that work in every round.
 """
 
 from __future__ import annotations
@@ -71,7 +67,7 @@ class Round:
         return Round(rows, own, self.extra)
 
     def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
-        """Return W for one step of the final averaging, and the peers' masses after that step.
+        """Return W for one exchange of the merge, and the peers' masses after it.
 
         A *mass* is the weight of a peer's model in the average. It starts as the peer's size. The
         new masses are m' = W m, and the new weights are W[i, j] · m[j] / m'[i]. So matrices that
