@@ -1,9 +1,4 @@
-"""Implements `gossipd lab line`: shows the loss along the straight line between two stored models.
-
-The *barrier* is how far the loss rises above the interpolation of its two end values. A high
-barrier means that averaging the two models harms them. The models come from *runs* of the
-laboratory, which simulates all peers on one machine.
-"""
+"""Implements `gossipd lab line`: shows the loss on the line between two stored models."""
 
 from __future__ import annotations
 

@@ -1,8 +1,5 @@
 """Implements `gossipd lab run`: runs one experiment file, or a queue of several.
 
-An *experiment file* describes a grid of simulated training runs. A `CheckedFile` is such a file as
-it was read, with the list of its runs. The results go into the *store*, a folder with a database.
-
 Rules kept for a queue:
 - all files are checked before the first runs, as far as that needs no data. If one has a mistake,
   all mistakes are printed and nothing runs;

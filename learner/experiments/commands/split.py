@@ -1,6 +1,4 @@
-"""Implements `gossipd lab split`: shows how a job divides its data set among the simulated
-peers.
-"""
+"""Implements `gossipd lab split`: shows how a job divides its data set among the peers."""
 
 from __future__ import annotations
 

@@ -1,14 +1,4 @@
-"""The subcommands of `gossipd lab` that read stored results. Each returns the exit status.
-
-The *laboratory* simulates all peers of a job on one machine. A *run* is one such simulation, and an
-*experiment* is a grid of runs. `Results` is the folder that stores them. *Figures* are metrics.
-*Measures* are further statistics of each peer's model, such as its sharpness. The *constant answer*
-is a baseline that ignores the inputs.
-
-In a `StoredRun`, the field `run` is the run's number, `key` is the hash of its settings and data,
-`spec` has its settings, and `code` names the software versions that computed it. An `Outcome` has a
-run's results. A *script* is a user's own training program.
-"""
+"""The subcommands of `gossipd lab` that read stored results. Each returns the exit status."""
 
 from __future__ import annotations
 
@@ -34,7 +24,7 @@ from learner.schema import flat
 
 
 def open_results(arguments: argparse.Namespace) -> Results:
-    """Open the results folder that `--out` names. Raises LearnerError if it has no results."""
+    """Open the results store that `--out` names. Raises LearnerError if it has no results."""
     folder: Path = arguments.out
     if not (folder / "results.sqlite").exists():
         raise LearnerError("job", f"there are no results in {folder}: gossipd lab run FILE")
@@ -78,7 +68,6 @@ def show(arguments: argparse.Namespace) -> int:
     results = open_results(arguments)
     for run in _named_runs(arguments, results):
         outcome = results.outcome(run.key) if run.key else None
-        # First the settings, then the results of the last round, and then the measures.
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
         print(f"job: {run.spec.job.to_json()}")

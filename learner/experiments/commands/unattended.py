@@ -1,13 +1,4 @@
-"""Does all that an experiment file asks for. After an interruption, it continues where it stopped.
-
-An *experiment* is a grid of *runs*, each a simulation of all peers of a job; a `Spec` describes one
-run. After the runs come the *measures*, which are statistics of each peer's model, and the loss
-*landscapes*. Everything goes into the *store*, a results folder. A run's *key* is a hash of its
-settings and data.
-
-The command `gossipd lab run` calls this module. `Results` is the store. A run's `Outcome` has its
-results, and a `Snapshot` has all peers' models in one round. A `Line` is a row of the summary
-table, for one *point* (combination of values) of the grid. A run's *kind* is gossip or a baseline.
+"""Does all that an experiment file asks for, and continues where it stopped after an interruption.
 
 Rules kept here:
 - a run is stored as soon as it has ended, and is not computed again (`store.reuse`);
@@ -47,7 +38,7 @@ LOADED_ROUNDS = 16  # the models of at most so many rounds are in memory at a ti
 class Options:
     """The options of `gossipd lab run`."""
 
-    folder: Path  # the store
+    folder: Path  # the results store
     again: bool = False  # whether to repeat runs that are stored already
     workers: int = 0  # runs at a time; 0 for one on each core
     threads: int = 1  # torch's threads in each run
@@ -174,7 +165,6 @@ def _run_all(
             engine=options.engine,
             on_round=(lambda number: bar.update()) if counts_rounds else None,
         )
-        # Store each run as soon as it ends, so that an interruption does not lose it.
         for task, outcome in ended:
             index, key = missing[task]
             results.add(experiment.name, todo[index], outcome, key)

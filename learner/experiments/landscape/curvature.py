@@ -1,8 +1,7 @@
 """Measures the curvature of a model's loss: the largest eigenvalue and the trace of its Hessian.
 
 The Hessian is too large to build, so both are estimated from Hessian-vector products, with the
-library `curvlinops`. A model is given as a flat `vector` of weights, and the `Evaluator` has the
-network and the loss. `learner.experiments.landscape.measures` calls this for each simulated peer.
+library `curvlinops`.
 """
 
 from __future__ import annotations

@@ -1,18 +1,12 @@
-"""Computes the *loss landscape* of a stored simulation run: the loss on a grid in a two-dimensional
-plane of model weights.
+"""Computes the loss landscape of a stored run.
 
 There are three kinds of plane:
 - `random`: two random directions around the average model;
 - `models`: the plane through the average and the two peers' models that are furthest apart;
 - `paths`: the plane that best shows how all models moved during training.
 
-A `Snapshot` has all peers' models in one round. Every evaluated point is stored (as part of a
-*surface*), so an interrupted computation continues, and drawing again costs nothing.
-
-In a snapshot, `start` has the models before the round, `local` has them after the local steps, and
-`mixed` has them after the averaging; each is float32 [peers, d]. The *evaluator* computes the loss
-of any weights. A `Point` is a pair of grid indices, and its `Values` are (loss, accuracy).
-`Results` is the store of runs.
+Every evaluated point is stored, so an interrupted computation continues, and drawing again costs
+nothing.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Evaluates arbitrary weight vectors with a job's network, for loss landscapes and similar
-analyses.
-
-A *vector* is a whole model, flattened; the *layout* says where each tensor is in it. The data are
-the held-out samples, or the training samples of one simulated peer.
-"""
+"""Evaluates any vector with a job's network, on held-out samples or on one peer's own."""
 
 from __future__ import annotations
 
@@ -84,14 +79,14 @@ class Evaluator:
         self.dataset = data.load_job(job, source, data_dir, own, run, bases_dir=bases_dir)
         if not len(self.dataset.y_test):
             raise LearnerError("job", "this job has no data, so its models have no loss")
-        self.parts = peer_samples(job, self.dataset)
+        self.parts = peer_samples(job, self.dataset)  # the indices of each peer's training samples
         self.objective = Objective.of(job)
         shape = self.dataset.input_shape
         self.model: nn.Module = model_for(job, self.dataset)
         self.layout = networks.layout_of(self.model, job.model, shape)
         no_training_data = torch.empty(0, *shape), torch.empty(0, dtype=torch.long)
-        # `ManyPeers` evaluates many vectors at once, but only for a *plain* network. `OneModule`
-        # takes any network, and loads one vector at a time.
+        # `ManyPeers` evaluates many vectors at once, but only for some networks. `OneModule` takes
+        # any network, and loads one vector at a time.
         self._compute: ManyPeers | OneModule = (
             ManyPeers(self.model, self.layout, *no_training_data, self.objective)
             if is_plain(self.model)

@@ -1,5 +1,6 @@
-"""Evaluates the loss along the straight line between two models, and finds its *barrier*: how far
-the loss rises between them. A high barrier means that averaging the models harms them.
+"""Evaluates the loss along the straight line between two models, and finds its barrier.
+
+A high barrier means that averaging the two models harms them.
 
 Sources: Frankle et al., "Linear mode connectivity and the lottery ticket hypothesis", ICML 2020,
 section 2; Adilova et al., "Layer-wise linear mode connectivity", ICLR 2024 (single layers).

@@ -1,12 +1,8 @@
-"""Computes *measures* for each client (peer) of a simulated run: how unusual its data are, how its
-update compares with the others, how flat the loss is around its model, and what it contributes to
-the average. docs/programming/laboratory.md explains each measure.
+"""Computes the measures of each client of a run, from one snapshot.
 
-A `Snapshot` has all clients' models in one round: at its `start`, after the `local` steps, and
-`mixed` after the exchange. The *barrier* between two models is how far the loss rises on the
-straight line between them. Each of these stages is a tensor [clients, d], with one flat model in
-each row. An `Evaluator` computes losses and gradients of such models on the run's data; its `parts`
-are the indices of each client's training samples.
+They say how unusual a client's data are, how its update compares with the others, how flat the loss
+is around its model, and what it contributes to the average. docs/programming/laboratory.md explains
+each measure.
 
 Sources: Zhao et al. 2018, "Federated learning with non-IID data" (label distance); Yin et al.,
 AISTATS 2018 (gradient diversity); Neyshabur et al., NeurIPS 2015 (path norm); Foret et al., ICLR
@@ -72,8 +68,8 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
 
 
 def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
-    """Compute each client's mean barrier to its two neighbours in the order of numbers, before and
-    after the exchange. Also compute each layer's barrier, averaged over all clients.
+    """Compute each client's mean barrier to the previous and the next client, before and after the
+    exchange. Also compute each layer's barrier, averaged over all clients.
     """
     count = len(shot.local)
     if count < 2:
@@ -128,8 +124,8 @@ def _class_frequencies(labels: Tensor, classes: int) -> Tensor:
 
 
 def _update_measures(shot: Snapshot) -> dict[str, list[float]]:
-    """Measure each client's *update* u, the change of its model by the local steps: its norm, and
-    its cosine with the mean update. The diversity is Σ‖u‖² / ‖Σu‖².
+    """Measure each client's update u: its norm, and its cosine with the mean update. The diversity
+    is Σ‖u‖² / ‖Σu‖².
     """
     updates = (shot.local - shot.start).double()
     norms = updates.norm(dim=1)

@@ -1,5 +1,4 @@
-"""Chooses two-dimensional planes in the space of a model's weights, on which a loss landscape is
-drawn. A model is a flat vector of d values.
+"""Chooses the plane of weights in which a loss landscape is drawn.
 
 Source: Li et al., "Visualizing the loss landscape of neural nets", NeurIPS 2018, sections 4 (filter
 normalisation) and 7 (principal components of a trajectory).
@@ -16,7 +15,7 @@ from learner import seeds
 from learner.errors import LearnerError
 from learner.model.vector import Layout
 
-MARGIN = 0.25  # around the models that a plane shows, as a part of their extent
+MARGIN = 0.25  # around the models that a plane shows, as a fraction of their extent
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,9 +1,8 @@
-"""Evaluates arbitrary weight vectors for a job that a user's own training script trains, for loss
-landscapes.
+"""Evaluates any vector of a job that a script trains.
 
 Only the script knows its network and its data. So the script is started once for each simulated
-data *owner*. Each vector is loaded into these processes, and the script's own `evaluate` function
-gives the loss.
+owner. Each vector is loaded into these processes, and the script's own `evaluate` function gives
+the loss.
 """
 
 from __future__ import annotations
@@ -81,11 +80,11 @@ def open_evaluator(stored: StoredRun) -> Iterator[ModelLosses[Any]]:
     if script is None:
         yield Evaluator(stored.job, stored.spec.data_dir)
         return
-    # A run's key is a hash of its settings and its script. So another key means another script.
+    # The settings are the same, so another key means another script.
     if Keys(stored.written.threads or 1).of(stored.spec, stored.written) != stored.key:
         print(f"{script.file} has changed since run {stored.run}", file=sys.stderr)
-    # The scripts only evaluate here, so they need neither the run's algorithm nor its plan for
-    # compression. They get this job, whatever they propose when they start.
+    # The scripts only evaluate here, so they need neither the run's algorithm nor its plan. They
+    # get this job, whatever they propose when they start.
     job = replace(stored.job, algorithm=Algorithm(name="dpsgd"), plan=PlanSettings())
     with open_owners(script, job, lambda proposal: job, at_once=usable_cores()) as owners:
         yield ScriptEvaluator(owners)

@@ -1,8 +1,8 @@
-"""Evaluates a loss landscape on a square grid: coarsely at first, and finely only where the surface
-bends. Each evaluation is a pass over many samples, so this saves much time.
+"""Evaluates a landscape on a square grid: coarsely at first, and finely only where it bends.
 
-A cell of the grid is divided while the loss in its middle differs from the mean of its corners. The
-remaining points are interpolated. Points that are known already are not evaluated again.
+Each evaluation is a pass over many samples, so this saves much time. A cell of the grid is divided
+while the loss in its middle differs from the mean of its corners. The remaining points are
+interpolated. Points that are known already are not evaluated again.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Mapping
 
-Point = tuple[int, int]
+Point = tuple[int, int]  # the indices (i, j) in the grid
 Values = tuple[float, float]
 """Loss and accuracy."""
 

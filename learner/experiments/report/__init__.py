@@ -1,1 +1,1 @@
-"""Pictures and a page about experiments."""
+"""Tables, pictures and an HTML report about experiments. Start reading at `page`."""

@@ -1,9 +1,8 @@
-"""Tests whether one statistic of a client (peer) predicts another, over the clients of many
-simulated runs. An example: does a sharper minimum go with a lower accuracy?
+"""Tests whether one measure of a client predicts another, over the clients of many runs.
 
-Each such statistic is a *measure*. Clients are compared only within a run, because different runs
-differ in everything else. The confidence interval comes from a bootstrap that draws whole runs
-(Efron and Tibshirani 1993, section 8.3).
+An example: does a sharper minimum go with a lower accuracy? Clients are compared only within a run,
+because different runs differ in everything else. The confidence interval comes from a bootstrap
+that draws whole runs (Efron and Tibshirani 1993, section 8.3).
 """
 
 from __future__ import annotations

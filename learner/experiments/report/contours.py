@@ -1,6 +1,4 @@
-"""Draws a loss landscape as a contour plot: the loss over a plane of model weights, with the
-positions of the peers' models marked in it.
-"""
+"""Draws a loss landscape as a contour plot, with the positions of the peers' models."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
-"""Plots the learning curves of an experiment, a grid of simulated runs: accuracy and consensus
-distance over the rounds, with one line for each setting.
+"""Plots an experiment's accuracy and consensus distance over the rounds, one line for each setting.
 
-The *consensus distance* says how far the peers' models are apart. A `Spec` describes a run, its
-`Outcome` has the results, and `Figures` are the metrics of one round.
+The consensus distance says how far the peers' models are apart (`Figures.distance`).
 """
 
 from __future__ import annotations

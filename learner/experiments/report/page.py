@@ -1,14 +1,7 @@
-"""Writes a report on simulated experiments as one self-contained HTML page, which needs no other
-files and no internet.
+"""Writes a report on experiments as one HTML file, which needs no other files and no internet.
 
-An *experiment* is a grid of runs. The page has the table of results, the learning curves, the split
-of the data, the loss *barriers* between the peers' models, the loss landscapes, what the *measures*
-(statistics of each client's model) predict, and the commands that repeat the experiment.
-
-A *client* is a simulated peer. A barrier is how much the loss rises on the straight line between
-two models. `Results` is the store of runs. A run's `Spec` has its settings, and its `Outcome` has
-its results. Runs with the same `label` differ only in their seeds. The measures of one round are a
-dictionary from a measure's name to a list of values, usually one for each peer.
+The report has the table of results, the learning curves, the split of the data, the barriers, the
+landscapes, what the measures predict, and the commands that repeat the experiment.
 """
 
 from __future__ import annotations
@@ -83,7 +76,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     if any(outcome.rounds for _, outcome in done):
         parts.append(_curves(done))
     # `by_round` has each measured run with its measures by round, and `last` has only its last
-    # measured round.
+    # measured round. A round's measures map each name to its values, usually one for each peer.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
     parts += _split(runs[0])
@@ -92,7 +85,6 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
         parts += _associations([measures for _, measures in last])
         parts += _over_rounds(by_round)
     for run in runs:
-        # Each stored landscape (a *surface*) has a name, an id in the store, and a description.
         for surface_name, (surface_id, about) in results.surfaces(run.run).items():
             label = f"{run.spec.label or run.spec.kind}, seed {run.spec.job.seed}"
             parts.append(_landscape(label, drawing.read(results, surface_id, surface_name, about)))
@@ -131,9 +123,7 @@ def _rows(rows: Sequence[Sequence[str]]) -> str:
 
 
 def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
-    """Return the HTML table of results, with one row for each point of the grid and each kind of
-    run (gossip or a baseline).
-    """
+    """Return the HTML table of results, with one row for each point of the grid and each kind."""
     lines = table(done)
     keys = list(dict.fromkeys(key for line in lines for key in line.point))
     head = [*keys, "kind", "accuracy, %", "± over seeds", "worst peer, %", "test loss"]
@@ -157,7 +147,7 @@ def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
 
     chart = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
                    x_axis_label="round", tools="pan,wheel_zoom,box_zoom,reset,hover")  # fmt: skip
-    by_label: dict[str, list[Outcome]] = {}
+    by_label: dict[str, list[Outcome]] = {}  # runs with the same label differ only in their seeds
     for spec, outcome in done:
         by_label.setdefault(spec.label or spec.kind, []).append(outcome)
     for index, (label, outcomes) in enumerate(by_label.items()):
@@ -309,7 +299,7 @@ def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     )  # fmt: skip
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
     chart.add_layout(bar, "left")
-    # A *mark* is a named model's path in the plane. Draw the path, with a dot at its end.
+    # Draw each named model's path in the plane, with a dot at its end.
     for index, (name, points) in enumerate(landscape.marks.items()):
         colour = "black" if name == drawing.AVERAGE else COLOURS[index % len(COLOURS)]
         a, b = map(list, zip(*points, strict=True))

@@ -1,1 +1,1 @@
-"""What experiments leave on disk: figures, models, measures and landscapes."""
+"""The results store: what experiments leave on disk. Start reading at `results`."""

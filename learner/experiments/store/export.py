@@ -1,6 +1,4 @@
-"""Exports the tables of a results *store*, the SQLite database of simulated runs, as CSV or Parquet
-files.
-"""
+"""Exports the tables of a results store as CSV or Parquet files."""
 
 from __future__ import annotations
 

@@ -1,9 +1,7 @@
-"""Computes the *key* of a simulated run: a hash of all its settings, and of its data or its
-training script.
+"""Computes the key of a run, from all its settings and from its data or its script.
 
-Runs with equal keys give equal results, so the results store never has to compute a run twice. A
-`Spec` describes a run. The formula must not change, nor the fields of `Written`, because `reuse`
-checks the keys of earlier releases with them.
+Runs with equal keys give equal results, so no run has to be computed twice. The formula must not
+change, nor the fields of `Written`, because `reuse` checks the keys of earlier releases with them.
 """
 
 from __future__ import annotations
@@ -36,7 +34,7 @@ class Written:
     federation: dict[str, Any]  # the settings of the federated baseline
     liars: dict[str, Any]  # the simulated attackers
     snapshots: int  # the number of rounds whose models are stored
-    threads: int | None  # torch's threads; None if they were not recorded
+    threads: int | None  # torch's threads; None if they were not stored
 
 
 class Keys:

@@ -1,18 +1,8 @@
-"""Stores the results of the *laboratory*, which simulates all peers of a job on one machine: an
-SQLite file, and a folder of models beside it.
-
-Terms:
-- a *run* is one simulation. Its `Spec` has the settings, and its `Outcome` has the metrics
-  (*figures*) of each round. An *experiment* is a grid of runs, and a run's `point` is its place in
-  that grid;
-- a run's *key* is a hash of its settings and data (`identity`);
-- a *snapshot* has all peers' models in one round;
-- *measures* are statistics of each peer's model, such as its sharpness;
-- a *surface* is a loss landscape, stored as losses at the grid points (i, j).
+"""Stores the laboratory's results in an SQLite file, and a folder of models beside it.
 
 Rules kept here:
 - a run is stored atomically, as soon as it has ended;
-- a run is identified by its key. Runs in a database of an earlier version have no key;
+- a run is identified by its key (`identity`). Runs in a database of an earlier version have no key;
 - the models of the last stored round are float32; the models of earlier rounds are bfloat16.
 """
 
@@ -44,9 +34,8 @@ from learner.lab.run import Figures, Outcome, Snapshot
 from learner.lab.scripts.script import Script
 from learner.schema import SchemaError, parse
 
-# In `runs`, `code` names the versions of gossipd and torch, `ended` is a Unix time, and `liars`
-# describes the simulated attackers. Settings are stored as JSON. In `peers`, `loss` is the training
-# loss. In `surfaces`, `about` is a JSON description of the plane.
+# For the columns of `runs`, see `StoredRun` and `Spec`. Settings are stored as JSON. In `peers`,
+# `loss` is the training loss. In `surfaces`, `about` is a JSON description of the plane.
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
@@ -84,8 +73,6 @@ FILL_MISSING_MEASURE_ROUNDS = (
 )
 # The fields of an Outcome that are stored together, as JSON in the column `scores`.
 SCORES = ("metrics", "constant", "main", "warning", "bytes_sent")
-# A snapshot has each peer's model three times: at the start of the round, after the local steps,
-# and after averaging with the neighbours.
 STAGES = ("start", "local", "mixed")
 Point = tuple[int, int]  # the indices (i, j) in a surface's grid
 
@@ -115,7 +102,7 @@ class StoredRun:
 
 
 class Results:
-    """A folder of results."""
+    """The results store in one folder."""
 
     def __init__(self, folder: Path) -> None:
         folder.mkdir(parents=True, exist_ok=True)
@@ -303,9 +290,7 @@ class Results:
             return sorted({int(name.partition(".")[0]) for name in file.keys()})  # noqa: SIM118
 
     def snapshot(self, stored: StoredRun, round: int) -> Snapshot:
-        """Load all peers' models in a round from `snapshot_rounds`. Each stage is float32 [peers,
-        d].
-        """
+        """Load the snapshot of one of the `snapshot_rounds`, with all stages as float32."""
         with self._open_models(stored) as file:
             stages = [file.get_tensor(f"{round}.{name}").float() for name in STAGES]
         if MAPPING_HOLDS_FILE:  # on such a system, a mapped file could not be replaced or deleted
@@ -319,7 +304,7 @@ class Results:
             message = f"run {stored.run} has no stored models: set snapshots in its experiment file"
             raise LearnerError("job", message) from None
 
-    # Measures and surfaces (loss landscapes), which are computed from the models.
+    # Measures and surfaces, which are computed from the models.
 
     def add_measures(self, run: int, round: int, measures: Mapping[str, list[float]]) -> None:
         """Store a round's measures: for each name one value per peer. A single value is for the

@@ -1,15 +1,10 @@
-"""Finds which runs of an experiment are in the results store already, so that they need not be
-simulated again. This also works for runs that an earlier release has stored.
-
-A `Spec` describes a run, and a run's *key* is a hash of its settings and its data (`identity`).
-The earliest releases stored no key. A stored run also has `written`, its settings exactly as they
-were stored, and `code`, the versions of gossipd and torch that computed it, or '' if unknown.
+"""Finds which runs of an experiment are stored already, also by an earlier release.
 
 Rules kept here:
 - runs are compared by their settings as this release reads them. A setting that was added later has
   its default there, so it does not make a stored run look different;
 - a stored run keeps its key. To check that its data are unchanged, the key is computed again from
-  today's data and the settings as they were written then;
+  today's data and the settings as they were written then. The earliest releases stored no key;
 - if a run is stored but has to be computed again, the reason is reported.
 """
 
