@@ -48,10 +48,10 @@ class DiskCopy:
     def take(self, ranges: Ranges) -> Tensor:
         """Read these index ranges of the model, and return them joined, as float32 [1, …]."""
         self._used_at = time.monotonic()
-        values = torch.empty(sum(part.stop - part.start for part in ranges))
-        pieces = torch.split(values, [part.stop - part.start for part in ranges])
-        for part, piece in zip(ranges, pieces, strict=True):
-            self._file.seek(part.start * values.itemsize)
+        values = torch.empty(sum(where.stop - where.start for where in ranges))
+        pieces = torch.split(values, [where.stop - where.start for where in ranges])
+        for where, piece in zip(ranges, pieces, strict=True):
+            self._file.seek(where.start * values.itemsize)
             self._file.readinto(piece.numpy().data.cast("B"))
         return values[None]
 

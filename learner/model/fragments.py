@@ -82,19 +82,19 @@ class Fragments:
 
 def take(vectors: Tensor, ranges: Ranges) -> Tensor:
     """A copy of the ranges of [n, d], one after the other."""
-    return torch.cat([vectors[:, part] for part in ranges], dim=1)
+    return torch.cat([vectors[:, where] for where in ranges], dim=1)
 
 
 def take_to_cpu(vectors: Tensor, ranges: Ranges) -> Tensor:
     """As `take`, on the CPU. It needs no memory on the vectors' device."""
-    return torch.cat([vectors[:, part].cpu() for part in ranges], dim=1)
+    return torch.cat([vectors[:, where].cpu() for where in ranges], dim=1)
 
 
 def put(vectors: Tensor, ranges: Ranges, values: Tensor) -> None:
     """The inverse of `take`: change the ranges in place. `values` may be on another device."""
-    pieces = values.split_with_sizes([part.stop - part.start for part in ranges], dim=1)
-    for part, piece in zip(ranges, pieces, strict=True):
-        vectors[:, part].copy_(piece)
+    pieces = values.split_with_sizes([where.stop - where.start for where in ranges], dim=1)
+    for where, piece in zip(ranges, pieces, strict=True):
+        vectors[:, where].copy_(piece)
 
 
 def replaced(vectors: Tensor, ranges: Ranges, values: Tensor) -> Tensor:

@@ -48,7 +48,7 @@ from learner.model.trained_part import (
     from_effective,
     has_base_with_adapters,
     own_state,
-    with_additions,
+    with_adapters,
 )
 from learner.model.vector import Layout
 
@@ -89,7 +89,7 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
         # The file is a state_dict. Convert it to the model's real tensors, and flatten these.
-        tensors = with_additions(model, _own_state(path, model, layout))
+        tensors = with_adapters(model, _own_state(path, model, layout))
         kept = {name: tensors.get(name, buffer) for name, buffer in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
     # The file is a checkpoint, which has the vector as one tensor. Read only that and the buffers.

@@ -40,7 +40,7 @@ EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
 # A parametrized layer may need several forward passes to reproduce a weight that was assigned to
 # it. These are their number, and the relative error that may remain.
-SETTLING_STEPS = 100
+SETTLING_PASSES = 100
 TOLERANCE = 0.01
 
 
@@ -202,7 +202,7 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
         pinned = pinned_weights(model) | still_buffers(model)
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for name_prefix, layer in _parametrized(model):
-        if _has_additions(layer):
+        if _has_adapter(layer):
             # `layer.weight` is W + BA. Store the tensors from which the user's own parametrizations
             # compute it. If they cannot produce this weight, store it directly.
             weight = layer.weight.detach()
@@ -210,19 +210,19 @@ def own_state(model: nn.Module) -> dict[str, Tensor]:
     return state
 
 
-def with_additions(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tensor]:
+def with_adapters(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tensor]:
     """The inverse of `own_state`: return a state_dict with these weights and adapters of zero."""
     state = {name: own.get(name, tensor) for name, tensor in model.state_dict().items()}
     if has_base_with_adapters(model):
         # With a base, `own` has the adapters as they are.
         return state
     for name_prefix, layer in _parametrized(model):
-        if _has_additions(layer):
+        if _has_adapter(layer):
             # The adapter's effect is in the weight already, so set its `b` to 0. If it is the only
             # parametrization, W is the weight from `own`.
-            steps = layer.parametrizations.weight
-            state[f"{name_prefix}{ORIGINALS}{len(steps) - 1}.b"] = torch.zeros_like(steps[-1].b)
-            if len(steps) == 1:
+            stack = layer.parametrizations.weight
+            state[f"{name_prefix}{ORIGINALS}{len(stack) - 1}.b"] = torch.zeros_like(stack[-1].b)
+            if len(stack) == 1:
                 state[f"{name_prefix}{ORIGINALS}original"] = own[f"{name_prefix}weight"]
     return state
 
@@ -242,7 +242,7 @@ def from_effective(model: nn.Module, effective: Mapping[str, Tensor]) -> dict[st
     for name_prefix, layer in _parametrized(model):
         originals = _originals(layer, state.pop(f"{name_prefix}weight"))
         if originals is None:
-            kinds = ", ".join(type(step).__name__ for step in layer.parametrizations.weight)
+            kinds = ", ".join(type(item).__name__ for item in layer.parametrizations.weight)
             raise LearnerError(
                 "layout", f"{name_prefix}weight of the file is none that {kinds} can give"
             )
@@ -257,7 +257,7 @@ def _parametrized(model: nn.Module) -> list[tuple[str, Any]]:
     return [(f"{name}." if name else "", module) for name, module in layers]
 
 
-def _has_additions(layer: Any) -> bool:
+def _has_adapter(layer: Any) -> bool:
     """Whether the last parametrization of the layer's weight is a LoRA adapter."""
     return isinstance(layer.parametrizations.weight[-1], LowRank)
 
@@ -283,22 +283,22 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     """
     weight = weight.to(layer.weight)
     # The prefix of the last parametrization's tensors, which are the adapter if there is one.
-    addition_prefix = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
+    adapter_prefix = f"{ORIGINALS}{len(layer.parametrizations.weight) - 1}."
     # Work on a copy whose adapter is switched off.
     layer = copy.deepcopy(layer).requires_grad_(False).train()
-    if has_additions := _has_additions(layer):
+    if has_adapter := _has_adapter(layer):
         if len(layer.parametrizations.weight) == 1:
             return {"weight": weight}
         layer.parametrizations.weight[-1].b.zero_()
     # On this assignment, torch inverts the parametrizations (`right_inverse`) and stores the
     # result. Then check that computing the weight again gives nearly the same values.
     layer.weight = weight
-    for _ in range(SETTLING_STEPS):  # spectral_norm estimates the norm anew, a little each time
+    for _ in range(SETTLING_PASSES):  # spectral_norm estimates the norm anew, a little each time
         reproduced = layer.weight
     if float((reproduced - weight).abs().max()) > TOLERANCE * float(weight.abs().max()):
         return None
     return {
         name: tensor
         for name, tensor in layer.state_dict().items()
-        if name.startswith(ORIGINALS) and not (has_additions and name.startswith(addition_prefix))
+        if name.startswith(ORIGINALS) and not (has_adapter and name.startswith(adapter_prefix))
     }

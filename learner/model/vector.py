@@ -169,8 +169,8 @@ class Layout:
         tensors = self.tensors(model)
         flat = torch.empty(self.dimension, device=tensors[0].device)
         with torch.no_grad():
-            for part, tensor in zip(self.parts(flat), tensors, strict=True):
-                part.copy_(tensor)
+            for view, tensor in zip(self.parts(flat), tensors, strict=True):
+                view.copy_(tensor)
         return flat
 
     def gather(self, tensors: Mapping[str, Tensor]) -> Tensor:
@@ -191,8 +191,8 @@ class Layout:
             )
         tensors = self.tensors(model)
         with torch.no_grad():
-            for part, tensor in zip(self.parts(vector), tensors, strict=True):
-                tensor.copy_(part)
+            for view, tensor in zip(self.parts(vector), tensors, strict=True):
+                tensor.copy_(view)
 
     def parts(self, vector: Tensor) -> list[Tensor]:
         """Views of the vector, float32 [dimension], with the tensors' shapes."""

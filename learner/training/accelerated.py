@@ -42,26 +42,26 @@ class Accelerated(OneModule):
                 loss = self._loss(batch)
                 gradients = torch.zeros_like(x)
                 # The backward pass adds the gradients of matrices directly to the flat gradient.
-                for weight, part in self._pairs(gradients, shared=True):
-                    weight.grad = part if weight.requires_grad else None
+                for weight, view in self._pairs(gradients, shared=True):
+                    weight.grad = view if weight.requires_grad else None
                 torch.autograd.backward(loss, inputs=list(self._trained.values()))
             # Copy the other gradients. PyTorch warns if `grad` is read of a tensor that is no leaf.
-            for tensor, part in self._pairs(gradients, shared=False):
+            for tensor, view in self._pairs(gradients, shared=False):
                 if tensor.is_leaf and tensor.grad is not None:
-                    part.copy_(tensor.grad)
+                    view.copy_(tensor.grad)
         finally:
             self._model.zero_grad()
         if self._layout.has_buffers:
-            for tensor, part in self._pairs(x, shared=False):
-                part.copy_(tensor.detach())
+            for tensor, view in self._pairs(x, shared=False):
+                view.copy_(tensor.detach())
         return gradients, loss.detach()[None]
 
     def module(self, x: Tensor) -> nn.Module:
         """Return the module with a copy of the weights x."""
         if self._has_views:
             # Give each view memory of its own. `OneModule` then copies x into it.
-            for weight, part in self._pairs(x, shared=True):
-                weight.data = torch.empty_like(part, device=self._device)
+            for weight, view in self._pairs(x, shared=True):
+                weight.data = torch.empty_like(view, device=self._device)
             self._has_views = False
         return super().module(x)
 
@@ -71,10 +71,10 @@ class Accelerated(OneModule):
             super()._prepare(x)
             return
         self._has_views = True
-        for weight, part in self._pairs(x, shared=True):
-            weight.data = part
-        for tensor, part in self._pairs(x, shared=False):
-            tensor.detach().copy_(part)
+        for weight, view in self._pairs(x, shared=True):
+            weight.data = view
+        for tensor, view in self._pairs(x, shared=False):
+            tensor.detach().copy_(view)
         self._train()
 
     def _pairs(self, vectors: Tensor, *, shared: bool) -> list[tuple[Tensor, Tensor]]:
@@ -82,7 +82,7 @@ class Accelerated(OneModule):
         the tensors that can be views, or all other tensors.
         """
         pairs = zip(self._layout.tensors(self._model), self._layout.parts(vectors[0]), strict=True)
-        return [(tensor, part) for tensor, part in pairs if (tensor in self._shared) == shared]
+        return [(tensor, view) for tensor, view in pairs if (tensor in self._shared) == shared]
 
     @cached_property
     def _shared(self) -> set[Tensor]:

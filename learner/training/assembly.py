@@ -127,7 +127,7 @@ def one_peer_on(
         training=_training(job),
         frozen=frozen,
         penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
-        shares=_lr_shares(job, model, layout, device) if job.model.tunes_base else None,
+        lr_multipliers=_multipliers(job, model, layout, device) if job.model.tunes_base else None,
     )
     if job.privacy.active and not is_live:
         trainer.use_noise(*_noise(job, [count]))
@@ -225,7 +225,7 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
     # If earlier releases would keep other layers personal, the digest must differ from theirs.
     head = "another head" if layout.has_other_head else ""
-    compared = [part for part in (dataset.class_names, body, head) if part]
+    compared = [item for item in (dataset.class_names, body, head) if item]
     if not compared:
         return layout.digest
     words = json.dumps([layout.digest, *compared]).encode()
@@ -238,8 +238,8 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     """
     mark = frozen_mark(layout, x)
     names = ", ".join(dataset.class_names)
-    parts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
-    return ", ".join(part for part in parts if part)[:120]
+    texts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
+    return ", ".join(text for text in texts if text)[:120]
 
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
@@ -279,22 +279,22 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     )
 
 
-def _lr_shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
+def _multipliers(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
     """Return a factor of the learning rate for each trained value: 1 for the head, and
     `optimizer.base_share` or its default for the base.
     """
-    share = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
-    if job.algorithm.name == "gtadam" and share != 1:
+    base_multiplier = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
+    if job.algorithm.name == "gtadam" and base_multiplier != 1:
         reason = "gtadam moves the base as fast as the head"
         raise LearnerError(
             "job", Message(reason, "take dpsgd, or a low lr and optimizer.base_share = 1")
         )
-    shares = torch.ones(layout.dimension, device=device)
+    lr_multipliers = torch.ones(layout.dimension, device=device)
     names = of_base(model)
-    for entry, part in zip(layout.entries, layout.parts(shares), strict=True):
+    for entry, view in zip(layout.entries, layout.parts(lr_multipliers), strict=True):
         if entry.name in names:
-            part.fill_(share)
-    return shares[: layout.trained]
+            view.fill_(base_multiplier)
+    return lr_multipliers[: layout.trained]
 
 
 def _noise(job: Job, counts: Sequence[int]) -> list[float]:

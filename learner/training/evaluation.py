@@ -173,7 +173,7 @@ def with_dead_units(
     # With fewer than FEW records, even a good model may not beat the constant answer clearly.
     if evaluation.scores is None or is_ahead(evaluation.scores) or x.shape[0] < FEW:
         return evaluation
-    dead = max(evaluation.scores.dead, _dead_share(module(), x))
+    dead = max(evaluation.scores.dead, _dead_fraction(module(), x))
     return replace(evaluation, scores=replace(evaluation.scores, dead=dead))
 
 
@@ -246,18 +246,18 @@ def scored(
     )
 
 
-def _dead_share(model: nn.Module, x: Inputs) -> float:
+def _dead_fraction(model: nn.Module, x: Inputs) -> float:
     """Return the largest fraction of dead units or channels in any ReLU layer. A unit is dead if it
     is 0 for a whole sample of the inputs x. No gradient reaches it, so it stays dead.
     """
-    shares = [0.0]
+    fractions = [0.0]
 
     def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
         """Note the fraction of dead units in one ReLU layer; this is a forward hook."""
         # Make one row for each unit. The units are the channels of pictures [n, c, h, w], and
         # otherwise the last dimension.
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
-        shares.append(float((units.amax(1) <= 0).float().mean()))
+        fractions.append(float((units.amax(1) <= 0).float().mean()))
 
     # Use one small batch of samples that are spread evenly over the data.
     sample_indices = torch.linspace(
@@ -269,7 +269,7 @@ def _dead_share(model: nn.Module, x: Inputs) -> float:
             if isinstance(layer, nn.ReLU):
                 hooks.enter_context(layer.register_forward_hook(look))
         model(inputs.to(next(model.parameters()).device))
-    return max(shares)
+    return max(fractions)
 
 
 def _counts(predicted: Predictions, scoring: Scoring) -> tuple[int, ...]:

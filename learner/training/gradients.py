@@ -111,8 +111,8 @@ class OneModule:
         self._secret = secret
         self._model = model
         self._layout = layout
-        self._x = x  # the samples; in the methods, the argument `x` is the models instead
-        self._y = y
+        self._inputs = x
+        self._targets = y
         self._objective = objective
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
@@ -145,7 +145,7 @@ class OneModule:
         if not len(batch):
             return torch.zeros_like(x), torch.zeros(1, device=x.device)
         self._prepare(x, may_share=self._clip_and_sum is per_record.of_sequence)
-        samples = self._x[batch].to(self._device), self._y[batch].to(self._device)
+        samples = self._inputs[batch].to(self._device), self._targets[batch].to(self._device)
         if self._secret is not None:
             self._random.restore({"random": random_state(self._secret.uniform(WORDS_OF_STATE))})
         with self._random.in_use():
@@ -186,8 +186,8 @@ class OneModule:
         self._layout.put_kept(self._model, kept)
 
     def _loss(self, batch: Tensor) -> Tensor:
-        x = self._x[batch].to(self._device)
-        y = self._y[batch].to(self._device)
+        x = self._inputs[batch].to(self._device)
+        y = self._targets[batch].to(self._device)
         try:
             with self._objective.computing(self._device):
                 return self._objective.loss(self._model(x), y)
@@ -201,10 +201,10 @@ class OneModule:
     def _flat(self, by_name: Mapping[str, Tensor | None]) -> Tensor:
         """Join the named gradients into one vector [d], with zeros for all other tensors."""
         flat = torch.zeros(self._layout.dimension, device=self._device)
-        parts = self._layout.parts(flat)
-        for part, entry in zip(parts, self._layout.entries, strict=True):
+        views = self._layout.parts(flat)
+        for view, entry in zip(views, self._layout.entries, strict=True):
             if (gradient := by_name.get(entry.name)) is not None:
-                part.copy_(gradient)
+                view.copy_(gradient)
         return flat
 
 
@@ -222,8 +222,8 @@ class ManyPeers:
         """All peers' samples x float32 [m, …] with targets y; batches are indices into these."""
         self._model = model
         self._layout = layout
-        self._x = x
-        self._y = y
+        self._inputs = x
+        self._targets = y
         self._objective = objective
         self._device = next(model.parameters()).device
 
@@ -263,7 +263,8 @@ class ManyPeers:
         """
         chosen, sample_weights = padded(batches)
         return tuple(
-            tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], sample_weights)
+            tensor.to(self._device)
+            for tensor in (self._inputs[chosen], self._targets[chosen], sample_weights)
         )
 
     def _outputs(
@@ -275,7 +276,7 @@ class ManyPeers:
         """Run the n models `weights` on their inputs [n, b, …], and return float32 [n, b, k]. If
         `layers` is given, store each linear layer's input and output in it.
         """
-        parts = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
+        views = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
         # The loop visits a `Beside` just before its linear layer. It is kept here for that one
         # step, to join the layer's input and output.
         beside = None
@@ -287,8 +288,8 @@ class ManyPeers:
                 beside = layer
             elif isinstance(layer, nn.Linear):
                 # [n, samples, in] @ [n, in, out] gives [n, samples, out].
-                matrix = parts[f"{name}.weight"].transpose(1, 2)
-                bias = parts.get(f"{name}.bias")
+                matrix = views[f"{name}.weight"].transpose(1, 2)
+                bias = views.get(f"{name}.bias")
                 flat = inputs.flatten(1, -2)  # Linear works on the last of any dimensions
                 flat = (
                     torch.bmm(flat, matrix)
@@ -303,7 +304,7 @@ class ManyPeers:
                 inputs = outputs if beside is None else beside.joined(inputs, outputs)
                 beside = None
             elif isinstance(layer, SiteIntercepts):
-                inputs = inputs + layer.chosen(parts[f"{name}.intercepts"])[:, None]
+                inputs = inputs + layer.chosen(views[f"{name}.intercepts"])[:, None]
             elif isinstance(layer, nn.Flatten):
                 inputs = inputs.flatten(2)  # keep the dimensions of the peers and the samples
             elif not isinstance(layer, nn.Sequential):

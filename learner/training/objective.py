@@ -36,9 +36,9 @@ class Objective:
         """The loss of each sample, float32 [..., b], for outputs [..., b, k]."""
         return self.task.losses(outputs.float(), y)
 
-    def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+    def batch_losses(self, outputs: Tensor, y: Tensor, sample_weights: Tensor) -> Tensor:
         """The mean loss of each of n padded batches, float32 [n]; see `Task.batch_losses`."""
-        return self.task.batch_losses(outputs.float(), y, shares)
+        return self.task.batch_losses(outputs.float(), y, sample_weights)
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
         """The mean or the sum of the samples' losses, float32 []."""

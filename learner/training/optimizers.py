@@ -75,21 +75,21 @@ def _penalty_factors(job: Job, layout: Layout, device: torch.device) -> Tensor:
     unfrozen_values = layout.trained - layout.fixed
     factors = (torch.arange(layout.dimension, device=device) < unfrozen_values).float()
     # The exceptions below write to these views of `factors`, one for each tensor.
-    parts = list(zip(layout.entries, layout.parts(factors), strict=True))
-    trained_biases = [part for entry, part in parts if entry.name.endswith("bias") and part.any()]
+    views = list(zip(layout.entries, layout.parts(factors), strict=True))
+    trained_biases = [view for entry, view in views if entry.name.endswith("bias") and view.any()]
     if trained_biases:
         trained_biases[-1].zero_()
     # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
     # pull the pretrained weights towards 0.
     if job.model.base and job.model.trained == "all":
-        for entry, part in parts:
+        for entry, view in views:
             if not entry.name.startswith("head."):
-                part.zero_()
-    for entry, part in parts:
+                view.zero_()
+    for entry, view in views:
         if job.model.site_intercepts and entry.name.endswith(site_intercepts.TENSOR):
             # The sites' base rates can differ widely. So the prior on each site's intercept is no
             # stronger than a standard normal.
-            part.fill_(min(1.0, 1 / job.optimizer.penalty))
+            view.fill_(min(1.0, 1 / job.optimizer.penalty))
     return factors
 
 

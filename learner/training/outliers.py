@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 MAX_REPLACED = 100
 # A model is worse if its loss is higher by this fraction, and by at least MIN_HARM. The second
 # bound lets a rare class be learnt: its batches multiply a converged loss, which is near 0.
-WORSE_SHARE = 0.5
+WORSE_FRACTION = 0.5
 MIN_HARM = 0.1 * MIN_SCALE
 
 CHECK_DATA = "look for extreme or missing numbers in your data, such as 999999"
@@ -133,33 +133,33 @@ class BatchGuard:
         if not math.isfinite(gradient_norm + statistics_norm):
             return None
         # 1. The normal case: neither the gradient nor the running statistics have jumped.
-        reference_norm = max(self._recent, default=MIN_SCALE)
+        usual_norm = max(self._recent, default=MIN_SCALE)
         statistics_norm_before = _norm(before)
         statistics_jumped = statistics_norm > JUMP * statistics_norm_before
-        if gradient_norm <= JUMP * reference_norm and not statistics_jumped:
+        if gradient_norm <= JUMP * usual_norm and not statistics_jumped:
             self._recent.append(gradient_norm)
             return batch
 
         # 2. The batch is suspicious, so try the next steps without it. At the start of training
-        # there are no recent norms; then the gradients of these steps are the reference.
-        without_batch = self._rehearse(None, draw, before, limit=JUMP * reference_norm)
+        # there are no recent norms; then the gradients of these steps give the usual norm.
+        without_batch = self._rehearse(None, draw, before, limit=JUMP * usual_norm)
         if not self._recent and math.isfinite(without_batch.gradient):
-            reference_norm = without_batch.gradient
+            usual_norm = without_batch.gradient
         is_limited = False
         # 3. The gradient has jumped. Try the same steps with the batch, and replace the batch if
         # the losses are worse.
-        if gradient_norm > JUMP * reference_norm:
-            with_batch = self._rehearse(batch, draw, before, limit=JUMP * reference_norm)
+        if gradient_norm > JUMP * usual_norm:
+            with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual_norm)
             if _is_worse(with_batch.losses, without_batch.losses, float(batch.losses)):
                 return None
             # The losses are not worse. If the next gradients are large too, the data have changed,
-            # and this norm is the new reference.
+            # and this norm is the usual one from now on.
             if gradient_norm <= JUMP * without_batch.gradient:
-                reference_norm = gradient_norm
+                usual_norm = gradient_norm
             elif with_batch.moment > max(JUMP * without_batch.moment, MIN_SCALE):
                 # The batch would inflate Adam's second moments, and so shrink later steps. Use it,
-                # but scale its gradient down to the reference.
-                batch = replace(batch, gradients=batch.gradients * (reference_norm / gradient_norm))
+                # but scale its gradient down to the usual norm.
+                batch = replace(batch, gradients=batch.gradients * (usual_norm / gradient_norm))
                 is_limited = True
         # 4. The statistics have jumped. Undo the batch's effect on them if normal batches leave
         # them nearer to the old norm than to the new norm. On a logarithmic scale, that is
@@ -170,8 +170,8 @@ class BatchGuard:
         ):
             _put_back(self._buffers(), before)
             is_limited = True
-        # A single large batch must not raise the reference.
-        self._recent.append(min(gradient_norm, reference_norm))
+        # A single large batch must not raise the usual norm.
+        self._recent.append(min(gradient_norm, usual_norm))
         if is_limited:
             self._limited += 1
         return batch
@@ -222,7 +222,7 @@ def _is_worse(losses: list[float], others: list[float], suspected: float) -> boo
     """
     is_loss_positive = min(others) > 0
     worse = sum(
-        loss > other + max(WORSE_SHARE * abs(other), MIN_HARM)
+        loss > other + max(WORSE_FRACTION * abs(other), MIN_HARM)
         and (is_loss_positive or are_far_apart(loss, suspected))
         for loss, other in zip(losses, others, strict=True)
     )

@@ -109,11 +109,11 @@ class Trainer:
         training: job.Training,
         frozen: Tensor | None = None,
         penalty: Penalty | None = None,
-        shares: Tensor | None = None,
+        lr_multipliers: Tensor | None = None,
     ) -> None:
         """`batches` and `samples` (the number of training records) have one entry for each peer.
-        `frozen`, bool [d], is true for the values that never change. `shares`, float32, has a
-        factor of the learning rate for each value of the parameters.
+        `frozen`, bool [d], is true for the values that never change. `lr_multipliers`, float32, has
+        a factor of the learning rate for each value of the parameters.
         """
         self.x = x
         self.layout = layout
@@ -124,7 +124,7 @@ class Trainer:
         self._training = training
         self._frozen = frozen
         self._penalty = penalty
-        self._lr_shares = shares
+        self._lr_multipliers = lr_multipliers
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
         self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
@@ -329,7 +329,7 @@ class Trainer:
         """Return a gradient for an algorithm that updates the model itself, float32 [n, d].
 
         It is the mean gradient over `batches` batches (0 means `round_steps`), plus weight decay as
-        in torch's SGD, times the per-parameter factors `shares`. The learning rate schedule
+        in torch's SGD, times the per-parameter factors `lr_multipliers`. The learning rate schedule
         advances by the number of batches.
         """
         count = batches or self.round_steps
@@ -338,8 +338,8 @@ class Trainer:
         mean = self.mean_gradients(count)
         self._schedule_step += count
         mean = self._decayed(mean)
-        if self._lr_shares is not None:
-            mean[:, : self.layout.trained] *= self._lr_shares
+        if self._lr_multipliers is not None:
+            mean[:, : self.layout.trained] *= self._lr_multipliers
         return mean
 
     def mean_gradients(self, batches: int) -> Tensor:
@@ -359,14 +359,14 @@ class Trainer:
         frozen_values = None if self._frozen is None else self.x[:, self._frozen]
         for group in self._optimizer.param_groups:
             group["lr"] = self.lr
-        before_step = None if self._lr_shares is None else self._parameters.clone()
+        before_step = None if self._lr_multipliers is None else self._parameters.clone()
         self._parameters.grad = gradients[:, : self.layout.trained]
         self._optimizer.step()
         self._parameters.grad = None
-        # Multiply each parameter's step by its factor in `shares`. Scaling the gradient instead
-        # would not work, because Adam ignores a gradient's scale.
-        if before_step is not None and self._lr_shares is not None:
-            self._parameters.copy_(before_step.lerp_(self._parameters, self._lr_shares))
+        # Multiply each parameter's step by its factor in `lr_multipliers`. Scaling the gradient
+        # instead would not work, because Adam ignores a gradient's scale.
+        if before_step is not None and self._lr_multipliers is not None:
+            self._parameters.copy_(before_step.lerp_(self._parameters, self._lr_multipliers))
         if self._frozen is not None and frozen_values is not None:
             self.x[:, self._frozen] = frozen_values
         self._schedule_step += steps

@@ -35,7 +35,7 @@ def test_a_bad_record_is_caught_in_each_epoch(make_trainer, value, row, has_norm
     model = None if has_norm else linear()
     adam = Optimizer("adam", lr=0.01, clip_norm=0)
     trainer = guarded(make_trainer(adam, samples=64, model=model, shuffle=False))
-    trainer.compute._x[row : row + 8, 0] = value
+    trainer.compute._inputs[row : row + 8, 0] = value
     trainer.run(12)
     finding = "4 batches were held back" if math.isnan(value) else "3 batches were used, but"
     assert finding in str(trainer.guard.take_warning(1))
@@ -49,7 +49,7 @@ def test_a_bad_record_is_caught_in_each_epoch(make_trainer, value, row, has_norm
 def test_without_an_outlier_the_bits_are_the_same(make_trainer, scale):
     trainers = [make_trainer(UNCLIPPED), guarded(make_trainer(UNCLIPPED))]
     for trainer in trainers:
-        trainer.compute._x *= scale
+        trainer.compute._inputs *= scale
         trainer.run(12)
     states = [trainer.state() for trainer in trainers]
     assert all(torch.equal(states[0][name], states[1][name]) for name in states[0])
@@ -58,10 +58,10 @@ def test_without_an_outlier_the_bits_are_the_same(make_trainer, scale):
 def test_a_lasting_scale_is_accepted_and_divergence_still_fails(make_trainer):
     trainer = guarded(make_trainer(UNCLIPPED, model=linear()))
     trainer.run(2)
-    trainer.compute._x *= 1000
+    trainer.compute._inputs *= 1000
     trainer.run(5)
     assert trainer.x.norm() > 10
-    trainer.compute._x *= math.nan
+    trainer.compute._inputs *= math.nan
     with pytest.raises(LearnerError, match="diverged"):
         trainer.run(1)
 

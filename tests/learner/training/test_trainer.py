@@ -104,7 +104,7 @@ def test_steps_equal_an_ordinary_torch_loop(make_trainer, make_model, optimizer)
     model = make_model()
     trainer = make_trainer(optimizer, model=copy.deepcopy(model), rounds=4, local_steps=5)
     before = trainer.x.clone()
-    x, y = trainer.compute._x, trainer.compute._y
+    x, y = trainer.compute._inputs, trainer.compute._targets
     trainer.run(15)
     expected = trained_by_torch(model, x, y, optimizer, steps=15, total=20)
     torch.testing.assert_close(trainer.x[0], expected, rtol=1e-6, atol=1e-6)
