@@ -143,7 +143,7 @@ SINGLE: dict[str, Numbers] = {
 
 # From linux/seccomp.h and linux/filter.h. An instruction is (operation, instructions to skip if the
 # comparison is true, instructions to skip if it is false, operand).
-Step = tuple[int, int, int, int]
+Instruction = tuple[int, int, int, int]
 SET_SECCOMP = 22  # PR_SET_SECCOMP
 FILTER = 2  # SECCOMP_MODE_FILTER
 # The operations of BPF. LOAD reads 32 bits into the register on which AND and comparisons work.
@@ -152,8 +152,8 @@ AND = 0x54
 EQUAL = 0x15
 AT_LEAST = 0x35
 RETURN = 0x06
-ALLOW: Step = (RETURN, 0, 0, 0x7FFF0000)
-KILL: Step = (RETURN, 0, 0, 0x80000000)
+ALLOW: Instruction = (RETURN, 0, 0, 0x7FFF0000)
+KILL: Instruction = (RETURN, 0, 0, 0x80000000)
 # The offsets in bytes of a call's number, architecture and arguments (struct seccomp_data).
 NUMBER_AT = 0
 MACHINE_AT = 4
@@ -195,7 +195,7 @@ def restrict(landlock_level: int) -> None:
     """Install the filter that blocks what this version of Landlock does not. Raises OSError."""
     machine = platform.machine()
     # First kill the process if a call is for another architecture, and fail calls that are too new.
-    steps = [
+    instructions = [
         (LOAD, 0, 0, MACHINE_AT),
         (EQUAL, 1, 0, MACHINES[machine]),
         KILL,
@@ -206,14 +206,16 @@ def restrict(landlock_level: int) -> None:
     for numbers, rule in _rules(landlock_level):
         if (number := numbers[[*MACHINES].index(machine)]) is not None:
             # If the call has another number, skip this rule.
-            steps += [(EQUAL, 0, len(rule), number), *rule]
-    steps.append(ALLOW)
-    program = ctypes.create_string_buffer(b"".join(struct.pack("=HBBI", *step) for step in steps))
-    sock_fprog = struct.pack("@HP", len(steps), ctypes.addressof(program))
+            instructions += [(EQUAL, 0, len(rule), number), *rule]
+    instructions.append(ALLOW)
+    program = ctypes.create_string_buffer(
+        b"".join(struct.pack("=HBBI", *instruction) for instruction in instructions)
+    )
+    sock_fprog = struct.pack("@HP", len(instructions), ctypes.addressof(program))
     call("prctl", SET_SECCOMP, FILTER, sock_fprog, 0, 0)
 
 
-def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
+def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     """Yield each restricted call with its rule. `level` is the version of Landlock."""
     own_pid = os.getpid()
     refuse = _fail(errno.EPERM)
@@ -267,37 +269,39 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Step]]]:
 
 
 def _for_each_call(
-    calls: Mapping[str, Numbers], rule: list[Step]
-) -> list[tuple[Numbers, list[Step]]]:
+    calls: Mapping[str, Numbers], rule: list[Instruction]
+) -> list[tuple[Numbers, list[Instruction]]]:
     return [(numbers, rule) for numbers in calls.values()]
 
 
-def _fail(error: int) -> Step:
+def _fail(error: int) -> Instruction:
     """Return the instruction that skips the call and gives it this errno. With 0, the call seems to
     succeed.
     """
     return (RETURN, 0, 0, 0x00050000 | error)
 
 
-def _if(argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFFFF) -> list[Step]:
+def _if(
+    argument: int, values: tuple[int, ...], then: Instruction, mask: int = 0xFFFFFFFF
+) -> list[Instruction]:
     """Return instructions that end the filter with `then` if a call's argument is in `values`.
 
     `argument` is the argument's index, from 0. Only its bits in `mask` are compared.
     """
-    tests = [step for value in values for step in ((EQUAL, 0, 1, value), then)]
+    tests = [instruction for value in values for instruction in ((EQUAL, 0, 1, value), then)]
     return [*_load(argument, mask), *tests]
 
 
 def _unless(
-    argument: int, values: tuple[int, ...], then: Step, mask: int = 0xFFFFFFFF
-) -> list[Step]:
+    argument: int, values: tuple[int, ...], then: Instruction, mask: int = 0xFFFFFFFF
+) -> list[Instruction]:
     """Like `_if`, but the filter ends with `then` if the argument is none of the `values`."""
     # A match skips the remaining comparisons and `then`.
     tests = [(EQUAL, len(values) - place, 0, value) for place, value in enumerate(values)]
     return [*_load(argument, mask), *tests, then]
 
 
-def _load(argument: int, mask: int) -> list[Step]:
+def _load(argument: int, mask: int) -> list[Instruction]:
     """Return instructions that load the lower 32 bits of an argument, and apply `mask`. The kernel
     reads no more than these bits of any argument that is tested here.
     """

@@ -183,7 +183,7 @@ class AttachedScript:
         """Send the script a message, and tell it which version of the shared model to load first.
         Raises LearnerError (script) if no script is attached.
         """
-        changed = [(part.start, part.stop) for part in self.changed_ranges]
+        changed = [(where.start, where.stop) for where in self.changed_ranges]
         self.server.send(
             kind,
             model=self._model_version,

@@ -35,10 +35,10 @@ NO_ARCHIVE = (
 )
 
 
-def keep(descriptor: int, run: Path, layout: str) -> None:
+def keep(descriptor: int, run_folder: Path, layout: str) -> None:
     """Copy a script's archive into the run's folder, atomically. Raises OSError."""
-    run.mkdir(parents=True, exist_ok=True)
-    path = run / ARCHIVE_NAME.format(layout)
+    run_folder.mkdir(parents=True, exist_ok=True)
+    path = run_folder / ARCHIVE_NAME.format(layout)
     with (
         open(descriptor, "rb", closefd=False) as stream,
         whole_file(path, private=True, unfinished=path.with_name(f".{path.name}")) as copy,
@@ -47,13 +47,15 @@ def keep(descriptor: int, run: Path, layout: str) -> None:
         shutil.copyfileobj(stream, copy)
 
 
-def assemble(file: Path, run: Path, folder: Path) -> list[str]:
-    """Write `folder` from the exported weights in `file` and an archive in the run's folder `run`.
+def assemble(file: Path, run_folder: Path, folder: Path) -> list[str]:
+    """Write `folder` from the exported weights in `file` and an archive in `run_folder`.
 
     Uses the newest archive that fits the weights. Returns the names of the written files. Raises
     LearnerError.
     """
-    archives = sorted(run.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns)
+    archives = sorted(
+        run_folder.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns
+    )
     problems: list[LearnerError] = []
     for path in archives:
         try:

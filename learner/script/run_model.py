@@ -157,11 +157,11 @@ class RunModel:
         # Keep the joint values of the old layers: the script's copy may be rounded, or trained
         # further.
         if self.is_all_or_nothing:
-            old_parts = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
+            old_views = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
             new = self.memory
-            for entry, part in zip(new.layout.entries, new.layout.parts(new.x[0]), strict=True):
-                if entry in old_parts:
-                    part.copy_(old_parts[entry])
+            for entry, view in zip(new.layout.entries, new.layout.parts(new.x[0]), strict=True):
+                if entry in old_views:
+                    view.copy_(old_views[entry])
 
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raises LearnerError (script) if the joint model would get weights that were trained

@@ -129,7 +129,7 @@ class ScriptTrainer:
         self._finished_steps = 0  # the steps that the script took in this round's finished turns
         self._last_turn_s = 0.0
         self._noise = 0.0  # the noise multiplier of a private script
-        self._planned_rate = 0.0  # the sampling rate for which the noise was chosen
+        self._scheduled_rate = 0.0  # the sampling rate for which the noise was chosen
         # Whether the shared memory has scaffold's correction for the next turn.
         self._has_correction = False
         # Whether the shared memory has the mean gradient of the last turn, which scaffold needs.
@@ -261,7 +261,7 @@ class ScriptTrainer:
     def use_noise(self, noise: float) -> None:
         """Set the noise multiplier for a private script's next turns."""
         self._noise = noise
-        self._planned_rate = self.rate
+        self._scheduled_rate = self.rate
 
     @property
     def follows_plans(self) -> bool:
@@ -306,7 +306,7 @@ class ScriptTrainer:
         if self._rests or self._script.has_ended:
             return
         # The privacy noise was chosen for one sampling rate, and is not valid for another rate.
-        if self._job.privacy.active and self.rate != self._planned_rate:
+        if self._job.privacy.active and self.rate != self._scheduled_rate:
             raise LearnerError("script", "another script is attached, with other batches")
         self._script.send_warnings()
         if self._resume_turn():
@@ -628,7 +628,7 @@ class ScriptTrainer:
             self._checked_norm = self._parameter_norm()
             if math.isfinite(self._checked_norm):
                 unchecked = (slice(self.layout.trained, self.layout.dimension),)
-        if not all(all(finite_rows(self.x[:, part])) for part in unchecked):
+        if not all(all(finite_rows(self.x[:, where])) for where in unchecked):
             raise LearnerError("model", NOT_FINITE)
 
     def _parameter_norm(self) -> float:
