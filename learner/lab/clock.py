@@ -42,7 +42,7 @@ from learner.training.evaluation import Evaluation
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class Correction:
+class Adjustment:
     """An exchange that a peer has not yet added to its model."""
 
     own_message: Tensor  # what the peer has sent, float32 [m]
@@ -74,12 +74,12 @@ class Asynchronous:
         self._sites.add(range(len(parts)), weights)
         self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
-        part = self.peers[0].part(1)
-        self._not_additive = part.not_additive
-        self._wire = WireFormat(job.gossip.wire, part, seed=job.seed)
+        sent_values = self.peers[0].part(1)
+        self._not_additive = sent_values.not_additive
+        self._wire = WireFormat(job.gossip.wire, sent_values, seed=job.seed)
         self._offered: dict[int, Tensor] = {}  # each peer's newest message, as the others see it
         # Each peer's pending adjustments, by neighbour.
-        self._pending: list[dict[int, Correction]] = [{} for _ in parts]
+        self._pending: list[dict[int, Adjustment]] = [{} for _ in parts]
         self.completed = [0] * len(parts)  # the rounds that each peer has completed
         self.losses: list[float | None] = [None] * len(parts)
         # If the caller sets `keeps_local`, `local` has a copy of the models after each unit of
@@ -177,42 +177,42 @@ class Asynchronous:
                 continue
             reverse_weight = rows[other].get(peer)
             if reverse_weight is None:  # a one-way edge
-                self._give_correction(peer, other, weight)
+                self._give_adjustment(peer, other, weight)
             elif peer not in self._pending[other]:
                 # The sum of the models, weighted by records, is preserved if records · weight is
                 # the same at both peers. Choose the largest two weights that meet this, and do not
                 # exceed those of the mixing matrix.
                 ratio = self._sites.of(other) / self._sites.of(peer)
-                self._give_correction(peer, other, min(weight, reverse_weight * ratio))
-                self._give_correction(other, peer, min(weight / ratio, reverse_weight))
+                self._give_adjustment(peer, other, min(weight, reverse_weight * ratio))
+                self._give_adjustment(other, peer, min(weight / ratio, reverse_weight))
 
-    def _give_correction(self, peer: int, other: int, weight: float) -> None:
+    def _give_adjustment(self, peer: int, other: int, weight: float) -> None:
         """Store an adjustment for `peer`, from the newest messages of `peer` and `other`."""
-        self._pending[peer][other] = Correction(
+        self._pending[peer][other] = Adjustment(
             self._offered[peer], self._offered[other], weight, self.completed[peer]
         )
 
     def _mixed(self, peer: int, number: int, own: Tensor) -> Tensor:
         """Return a peer's message, float32 [1, m], with its pending adjustments added."""
-        corrections = list(self._pending[peer].values())
+        adjustments = list(self._pending[peer].values())
         self._pending[peer] = {}
-        if not corrections:
+        if not adjustments:
             return own
-        ages = [number - 1 - correction.sent_round for correction in corrections]
+        ages = [number - 1 - adjustment.sent_round for adjustment in adjustments]
         self.staleness[peer] = sum(ages) / len(ages)
         # Shift each received message by this peer's progress since the exchange. The ordinary
         # weighted average then equals own + Σ w · (theirs − mine).
         received = [
             as_if_current(
-                correction.other_message,
-                mine=correction.own_message,
+                adjustment.other_message,
+                mine=adjustment.own_message,
                 own=own[0],
                 not_additive=self._not_additive,
             )
-            for correction in corrections
+            for adjustment in adjustments
         ]
         mixer = self._mixers[peer]
-        weights = [correction.weight for correction in corrections]
+        weights = [adjustment.weight for adjustment in adjustments]
         mixture = mixer.mix(
             own[0], received, own_weight=1 - sum(weights), weights=weights, round=number
         )

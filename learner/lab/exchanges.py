@@ -87,7 +87,7 @@ class RealExchanges(Lockstep):
 
     @cached_property
     def _peers(self) -> list[_Peer]:
-        return [_Peer(number, group) for number, group in enumerate(self.peer_batches)]
+        return [_Peer(number, batch) for number, batch in enumerate(self.peer_batches)]
 
     def step(self) -> None:
         """Do one round. A peer trains and exchanges only if its turn ends with this round."""

@@ -113,22 +113,22 @@ class Spec:
 
 def load(path: Path) -> Experiment:
     """Read an experiment file. Raises SchemaError with every problem, or OSError."""
-    table = read_table(path)
-    job_file = table.get("job_file")
-    overrides = table.get("job", {})
+    toml = read_table(path)
+    job_file = toml.get("job_file")
+    overrides = toml.get("job", {})
     # If [job] names a base in a local folder, make that path absolute.
     if isinstance(overrides, dict) and written_base(overrides):
         overrides = located(overrides, path.parent)
-        table = {**table, "job": overrides}
+        toml = {**toml, "job": overrides}
     # The experiment names a job file. The keys of its own [job] override those of that file.
     if isinstance(job_file, str) and job_file and isinstance(overrides, dict):
         job_from_file = read_table(path.parent / job_file)
         job_from_file = _unpinned(job_from_file) if written_base(overrides) else job_from_file
-        table = {**table, "job": _merged(job_from_file, overrides)}
+        toml = {**toml, "job": _merged(job_from_file, overrides)}
     # `script = "FILE"` is short for a table with that file.
-    if isinstance(table.get("script"), str):
-        table = {**table, "script": {"file": table["script"]}}
-    experiment = parse(Experiment, table, source=str(path), check=_check)
+    if isinstance(toml.get("script"), str):
+        toml = {**toml, "script": {"file": toml["script"]}}
+    experiment = parse(Experiment, toml, source=str(path), check=_check)
     return replace(experiment, directory=str(path.parent.resolve()))
 
 
@@ -153,27 +153,27 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         where = f"{source} at {point}" if point else source
         # Start from the experiment's own settings, and write the point's values and the seed into
         # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
-        table = {
+        toml = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),
             "script": as_table(experiment.script),
         }
         for key, value in {**point, **seed_override}.items():
             is_job_key = not key.startswith(("liars.", "script."))
-            table = _with_value(table, f"job.{key}" if is_job_key else key, value, where)
-        script_settings = parse(ScriptSettings, table["script"], source=where)
+            toml = _with_value(toml, f"job.{key}" if is_job_key else key, value, where)
+        script_settings = parse(ScriptSettings, toml["script"], source=where)
         if script_settings.file:
-            table["job"] = _merged({"model": {"name": "script"}}, table["job"])
+            toml["job"] = _merged({"model": {"name": "script"}}, toml["job"])
         # If the grid chooses another base than the job, the job's pin does not apply to it.
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
-            table["job"] = _unpinned(table["job"])
-        if base_name := written_base(table["job"]):
+            toml["job"] = _unpinned(toml["job"])
+        if base_name := written_base(toml["job"]):
             if base_name not in pins:
-                pins[base_name] = job_from_table(table["job"], source=where).model.pinned
-            table = _with_value(table, "job.model.pinned", pins[base_name], where)
+                pins[base_name] = job_from_table(toml["job"], source=where).model.pinned
+            toml = _with_value(toml, "job.model.pinned", pins[base_name], where)
         # Check the completed settings, and build the run.
-        job = job_from_table(table["job"], source=where)
-        liars = parse(Liars, table["liars"], source=where)
+        job = job_from_table(toml["job"], source=where)
+        liars = parse(Liars, toml["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
         simulated = experiment.conditions, experiment.federation, liars
         if script is not None and kind == "gossip" and not script.path.is_dir():
@@ -414,14 +414,14 @@ def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
     return {**below, **over, **both}
 
 
-def _with_value(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
+def _with_value(toml: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
     """Return a copy of a nested TOML table in which a dotted key, such as 'a.b', has `value`."""
     if key.count(".") >= MAX_LEVELS:
         raise SchemaError([Problem("grid", f"{key:.40}…", TOO_DEEP, "use fewer dots")])
     head, _, rest = key.partition(".")
-    inner = table.get(head, {})
+    inner = toml.get(head, {})
     if rest and head == "algorithm" and isinstance(inner, str):
         inner = {"name": inner}  # algorithm = "NAME" is short for a table
     if rest and not isinstance(inner, dict):
         raise SchemaError([Problem(source, head, f"is not a table and cannot have {rest!r}")])
-    return {**table, head: _with_value(inner, rest, value, source) if rest else value}
+    return {**toml, head: _with_value(inner, rest, value, source) if rest else value}

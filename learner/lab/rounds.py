@@ -231,14 +231,14 @@ class Lockstep:
         self._top_k = None
         self._slow_lines = SlowLines((), 1)  # in the merge, peers wait for slow lines
         if self._mixes_per_peer:
-            max_steps = robust_exchanges(len(self.present))
+            max_exchanges = robust_exchanges(len(self.present))
         else:
             # Switch to a cycle of `period` matrices that gives the exact average. Failed exchanges
             # can make further passes through the cycle necessary.
             self._weights.average_exactly()
-            max_steps = MAX_PASSES * self._weights.period
+            max_exchanges = MAX_PASSES * self._weights.period
         sent_models = 0
-        for number in range(1, max_steps + 1):
+        for number in range(1, max_exchanges + 1):
             # Stop as soon as the models are equal, up to the precision of the encoding.
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
@@ -286,23 +286,23 @@ class Lockstep:
         own_messages = torch.zeros(self.count, self.peer_batches[0].message_values)
         partner_messages = own_messages.clone()
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
-        shares = torch.zeros(self.count, 1)
+        partner_weights = torch.zeros(self.count, 1)
         for exchange in done:
             # Fill the rows of the two peers. `flip(0)` swaps them, which gives each its partner's
             # row.
             own_messages[list(exchange.pair)] = exchange.messages
             partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
             sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
-            shares[list(exchange.pair)] = (
+            partner_weights[list(exchange.pair)] = (
                 sizes.flip(0) / sizes.sum() if weighs_records(self._job) else 0.5
             )
         rows = zip(
             self.peer_batches,
-            *map(self._by_batch, (shares, own_messages, partner_messages)),
+            *map(self._by_batch, (partner_weights, own_messages, partner_messages)),
             strict=True,
         )
-        for batch, share, own, other in rows:
-            round_of(batch).apply_late(share, own, other)
+        for batch, partner_weight, own, other in rows:
+            round_of(batch).apply_late(partner_weight, own, other)
 
     def _apply_churn(self) -> None:
         """Let the peers join and leave that the conditions schedule for this round."""
@@ -361,11 +361,11 @@ class Lockstep:
 
     def _as_sent(self, messages: Tensor) -> Tensor:
         """Return the messages as they arrive, after the compression of `gossip.wire`."""
-        part = self.peer_batches[0].part(1)  # describes the fields of a message, as of round 1
+        sent_values = self.peer_batches[0].part(1)  # as of round 1
         gossip = self._job.gossip
         if gossip.sends_changes:
-            return self._as_copied(messages, part.exact)
-        wire = WireFormat(gossip.wire, part, seed=self._job.seed)
+            return self._as_copied(messages, sent_values.exact)
+        wire = WireFormat(gossip.wire, sent_values, seed=self._job.seed)
         self.message_bytes = wire.size_bytes
         if wire.is_exact:
             return messages
@@ -399,13 +399,13 @@ class Lockstep:
     def _mixed(self, message: Tensor) -> Tensor:
         """Mix all messages, float32 [n, m], over the exchanges that succeed. Counts the bytes."""
         algorithm = self.peer_batches[0]
-        # `planned` has the weights of all exchanges, and `remaining` of those that take place.
-        planned = self._weights.at(self._matrix_number)
-        for peer, row in enumerate(planned.rows):
+        # `full` has the weights of all exchanges, and `remaining` of those that take place.
+        full = self._weights.at(self._matrix_number)
+        for peer, row in enumerate(full.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes
         # With push-sum, the weight of a failed exchange goes back to the sender, not the receiver.
         pushes = algorithm.traits.pushes
-        remaining = self._faults.without_failed(planned, push=pushes, round=self.round)
+        remaining = self._faults.without_failed(full, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
         # Only a merge that weighs the peers by their records has masses. `by_masses` scales each
         # weight by the sender's mass, and averages the masses too, as in push-sum. The models then
@@ -413,7 +413,7 @@ class Lockstep:
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
-            return self._mixed_per_peer(message, planned, remaining)
+            return self._mixed_per_peer(message, full, remaining)
         matrix = remaining.matrix
         if algorithm.reweighs:
             matrix = self._reweighed(matrix, message)

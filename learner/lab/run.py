@@ -245,7 +245,7 @@ def _train(
     evaluate_every = outcome.job.training.evaluate_every or 1
     rounds = outcome.job.training.rounds
     # For example, 4 snapshots of 10 rounds are in the rounds 3, 5, 8 and 10.
-    snapshot_rounds = {math.ceil(rounds * part / snapshots) for part in range(1, snapshots + 1)}
+    snapshot_rounds = {math.ceil(rounds * k / snapshots) for k in range(1, snapshots + 1)}
     for number in range(1, rounds + 1):
         start = peers.x.clone() if number in snapshot_rounds else None
         peers.keeps_local = start is not None

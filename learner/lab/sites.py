@@ -82,7 +82,7 @@ class Paces:
     """The simulated time and the peers' paces."""
 
     def __init__(
-        self, job: Job, groups: Sequence[Algorithm], work: Sequence[float], *, alone: bool
+        self, job: Job, peer_batches: Sequence[Algorithm], work: Sequence[float], *, alone: bool
     ) -> None:
         """Give each peer a simulated clock, if the job has rounds by the clock.
 
@@ -91,7 +91,7 @@ class Paces:
         peer batch for each peer. With `alone`, each peer knows only its own pace.
         """
         self._job = job
-        self._groups = groups
+        self._batches = peer_batches
         self._work = work
         self._alone = alone
         self._is_by_clock = bool(work and job.training.round_s)
@@ -99,8 +99,8 @@ class Paces:
         self._announced: dict[int, Pace] = {}
         self.seconds = 0.0  # since the first round began
         if self._is_by_clock:
-            for peer, group in enumerate(groups):
-                group.clock = RoundClock(group.trainer, job, partial(self._worked_s, peer))
+            for peer, batch in enumerate(peer_batches):
+                batch.clock = RoundClock(batch.trainer, job, partial(self._worked_s, peer))
                 self._own_paces[peer] = OwnPace(job.training.round_s)
 
     def before(self, round: int, sites: Sites) -> None:
@@ -115,10 +115,10 @@ class Paces:
             effective_steps, momentum=job.restarted_momentum, is_robust=job.robust.active
         )
         common_effective_steps = effective(list(paces.values()))
-        for peer, group in enumerate(self._groups):
-            if group.clock is not None:
+        for peer, batch in enumerate(self._batches):
+            if batch.clock is not None:
                 is_alone = self._alone and peer in paces
-                group.clock.effective = (
+                batch.clock.effective = (
                     effective([paces[peer]]) if is_alone else common_effective_steps
                 )
 
@@ -133,11 +133,11 @@ class Paces:
         if not self._is_by_clock:
             return
         for peer in present:
-            if pace := self._own_paces[peer].after(round, self._groups[peer].trainer.steps_done):
+            if pace := self._own_paces[peer].after(round, self._batches[peer].trainer.steps_done):
                 self._announced[peer] = pace
 
     def _worked_s(self, peer: int) -> float:
         """Return the simulated seconds that a peer's steps in this round have taken so far."""
         # If there is only one peer batch, it computes all peers.
-        group = self._groups[peer if len(self._groups) > 1 else 0]
-        return group.trainer.steps_done * self._work[peer]
+        batch = self._batches[peer if len(self._batches) > 1 else 0]
+        return batch.trainer.steps_done * self._work[peer]

@@ -31,9 +31,9 @@ from overlay.topology.mixing_matrix import mixing_row
 from overlay.topology.rings import Rings
 
 # A matrix is stored sparse if it has more than DENSE_PEERS rows, and less than the fraction
-# SPARSE_SHARE of its entries is not zero.
+# SPARSE_DENSITY of its entries is not zero.
 DENSE_PEERS = 256
-SPARSE_SHARE = 0.1
+SPARSE_DENSITY = 0.1
 # The least memory that one edge needs: an entry in a `Row`, and one in the list from which the
 # matrix is made.
 EDGE_BYTES = 150
@@ -92,7 +92,7 @@ class Round:
         receivers, senders, weights = (
             torch.tensor(column) for column in zip(*entries, strict=True)
         )
-        if count > DENSE_PEERS and len(entries) < SPARSE_SHARE * count**2:
+        if count > DENSE_PEERS and len(entries) < SPARSE_DENSITY * count**2:
             # The entries are sorted by row, so a row starts after all entries of the rows before
             # it.
             starts = torch.bincount(receivers + 1, minlength=count + 1).cumsum(0)

@@ -34,9 +34,9 @@ def line(arguments: argparse.Namespace) -> int:
         samples = evaluator.samples(arguments.on, arguments.samples)
         whole = lines.line(evaluator, start, end, samples)
         by_layer = lines.layer_lines(evaluator, start, end, samples)
-    steps = len(whole.losses) - 1
+    intervals = len(whole.losses) - 1
     print(aligned([
-        ["part of the way, %", *(f"{100 * k / steps:.0f}" for k in range(steps + 1))],
+        ["part of the way, %", *(f"{100 * k / intervals:.0f}" for k in range(intervals + 1))],
         ["loss, nats", *map(number, whole.losses)],
     ]))  # fmt: skip
     print(
@@ -76,8 +76,8 @@ def _draw(path: Path, title: str, by_name: dict[str, lines.Line]) -> None:
     drawn = figure(size=(6, 4))
     axes = drawn.subplots()
     for place, (name, curve) in enumerate(by_name.items()):
-        shares = [k / (len(curve.losses) - 1) for k in range(len(curve.losses))]
-        axes.plot(shares, curve.losses, label=name, color="black" if place == 0 else None,
+        fractions = [k / (len(curve.losses) - 1) for k in range(len(curve.losses))]
+        axes.plot(fractions, curve.losses, label=name, color="black" if place == 0 else None,
                   linewidth=2 if place == 0 else 1)  # fmt: skip
     axes.set_xlabel("part of the way")
     axes.set_ylabel("loss, nats")

@@ -44,7 +44,7 @@ class Landscape:
     a: list[float]  # the grid's coordinates along the first axis
     b: list[float]  # the grid's coordinates along the second axis
     losses: list[list[float]]  # `losses[j][i]` is the loss at the coordinates (a[i], b[j]).
-    marks: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
+    positions: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
     # For a plane of paths: the fraction of the models' variance that lies in it. Otherwise None.
     variance: float | None
     evaluated: int  # The number of points that were evaluated and not interpolated.
@@ -73,7 +73,7 @@ def compute(
         # The description with which `read` can rebuild the landscape without the models.
         about = {
             "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
-            "high": plane.high, "marks": plane.marks, "variance": variance,
+            "high": plane.high, "marks": plane.positions, "variance": variance,
         }  # fmt: skip
         surface = results.surface(stored.run, f"{kind} on {on}", about)
 
@@ -95,7 +95,7 @@ def on_plane(
 ) -> Landscape:
     """The landscape of a plane, without a store."""
     points = _explore(evaluator, plane, samples, size, {}, lambda new_points: None)
-    return _landscape(name, plane.low, plane.high, plane.marks, size, points, variance)
+    return _landscape(name, plane.low, plane.high, plane.positions, size, points, variance)
 
 
 def _explore(
@@ -135,17 +135,17 @@ def _explore(
 
 def read(results: Results, surface: int, name: str, about: dict[str, Any]) -> Landscape:
     """Load a stored landscape. `about` is its stored description."""
-    marks = {mark: [(a, b) for a, b in places] for mark, places in about["marks"].items()}
+    positions = {model: [(a, b) for a, b in places] for model, places in about["marks"].items()}
     low, high = ((a, b) for a, b in (about["low"], about["high"]))
     points = results.points(surface)
-    return _landscape(name, low, high, marks, about["size"], points, about["variance"])
+    return _landscape(name, low, high, positions, about["size"], points, about["variance"])
 
 
 def _landscape(
     name: str,
     low: tuple[float, float],
     high: tuple[float, float],
-    marks: dict[str, list[tuple[float, float]]],
+    positions: dict[str, list[tuple[float, float]]],
     size: int,
     points: Mapping[Point, Values],
     variance: float | None,
@@ -155,7 +155,7 @@ def _landscape(
     """
     steps = [k / (size - 1) for k in range(size)]
     a, b = ([low[k] + step * (high[k] - low[k]) for step in steps] for k in (0, 1))
-    return Landscape(name, a, b, filled(size, points), marks, variance, len(points))
+    return Landscape(name, a, b, filled(size, points), positions, variance, len(points))
 
 
 def _at(plane: Plane, axis: int, number: int, size: int) -> float:

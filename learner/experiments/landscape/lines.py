@@ -34,9 +34,10 @@ class Line:
             return math.nan
         first = self.losses[0]
         last = self.losses[-1]
-        steps = len(self.losses) - 1
+        intervals = len(self.losses) - 1
         return max(
-            loss - ((steps - k) * first + k * last) / steps for k, loss in enumerate(self.losses)
+            loss - ((intervals - k) * first + k * last) / intervals
+            for k, loss in enumerate(self.losses)
         )
 
 
@@ -48,8 +49,8 @@ def line(
     points: int = POINTS,
 ) -> Line:
     """Evaluate the line between two models, float32 [d]. Their buffers are interpolated too."""
-    shares = torch.linspace(0, 1, points)[:, None]
-    seen = evaluator.evaluate((1 - shares) * start + shares * end, samples)
+    fractions = torch.linspace(0, 1, points)[:, None]
+    seen = evaluator.evaluate((1 - fractions) * start + fractions * end, samples)
     return Line([float("nan") if e.loss is None else e.loss for e in seen])
 
 

@@ -27,7 +27,7 @@ class Plane:
     v: Tensor
     low: tuple[float, float]  # the corner of the shown area with the lowest (a, b)
     high: tuple[float, float]  # the opposite corner
-    marks: dict[str, list[tuple[float, float]]]  # the coordinates of named models
+    positions: dict[str, list[tuple[float, float]]]  # the coordinates of named models
     # The minimum and maximum of the last k values, float32 [2, k], which are buffers such as
     # BatchNorm statistics. They are clamped to this range, because extrapolation could make a
     # variance negative.
@@ -110,8 +110,8 @@ def _showing(origin: Tensor, u: Tensor, v: Tensor, models: Tensor, names: list[s
     low = points.min(0).values
     high = points.max(0).values
     margin = MARGIN * (high - low).max()
-    marks: dict[str, list[tuple[float, float]]] = {}
+    positions: dict[str, list[tuple[float, float]]] = {}
     for name, (a, b) in zip(names, points.tolist(), strict=True):
-        marks.setdefault(name, []).append((a, b))
+        positions.setdefault(name, []).append((a, b))
     corners = [tuple(corner.tolist()) for corner in (low - margin, high + margin)]
-    return Plane(origin.float(), u.float(), v.float(), corners[0], corners[1], marks)
+    return Plane(origin.float(), u.float(), v.float(), corners[0], corners[1], positions)

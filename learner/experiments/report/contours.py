@@ -24,12 +24,12 @@ def draw(path: Path, title: str, landscape: Landscape) -> None:
     bar = drawn.colorbar(surface, ax=axes)
     bar.set_label("loss, nats")
     bar.set_ticks(bar.get_ticks(), labels=[f"{10**tick:.3g}" for tick in bar.get_ticks()])
-    for number, (name, places) in enumerate(landscape.marks.items()):
+    for number, (name, places) in enumerate(landscape.positions.items()):
         colour = "black" if name == AVERAGE else f"C{number % 10}"
         a, b = zip(*places, strict=True)
         axes.plot(a, b, "-", color=colour, linewidth=1)
         axes.plot(a[-1], b[-1], "o", color=colour, markersize=5, label=_plain(name))
-    if len(landscape.marks) > 1:
+    if len(landscape.positions) > 1:
         axes.legend(fontsize=7, frameon=False, loc="upper left", bbox_to_anchor=(0, -0.08), ncols=5)
     shown = f", {100 * landscape.variance:.0f} % of the differences" if landscape.variance else ""
     axes.set_title(f"{_plain(title)}\n{landscape.name}{shown}", fontsize=9)

@@ -54,15 +54,15 @@ def write(path: Path, results: Results, experiments: Sequence[str], command: str
         from bokeh.resources import INLINE
     except ImportError:
         raise LearnerError("disk", f"a report needs bokeh: {pip_command('bokeh<4')}") from None
-    parts: list[Any] = []
+    elements: list[Any] = []
     for name in experiments:
         runs = results.runs(name)
         if not runs:
             raise LearnerError("job", f"there is no experiment {name!r}; see: gossipd lab list")
-        parts += _experiment(results, name, runs)
-    parts.append(Div(text=f"<p>Written by <code>{html.escape(command)}</code></p>", width=WIDTH))
+        elements += _experiment(results, name, runs)
+    elements.append(Div(text=f"<p>Written by <code>{html.escape(command)}</code></p>", width=WIDTH))
     path.write_text(
-        file_html(column(*parts), INLINE, title=", ".join(experiments)), encoding="utf-8"
+        file_html(column(*elements), INLINE, title=", ".join(experiments)), encoding="utf-8"
     )
 
 
@@ -72,25 +72,27 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
 
     outcomes = [(run, results.outcome(run.key)) for run in runs if run.key]
     done = [(run.spec, outcome) for run, outcome in outcomes if outcome is not None]
-    parts = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
+    elements = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
-        parts.append(_curves(done))
+        elements.append(_curves(done))
     # `by_round` has each measured run with its measures by round, and `last` has only its last
     # measured round. A round's measures map each name to its values, usually one for each peer.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
-    parts += _split(runs[0])
+    elements += _split(runs[0])
     if last:
-        parts += _barriers(last)
-        parts += _associations([measures for _, measures in last])
-        parts += _over_rounds(by_round)
+        elements += _barriers(last)
+        elements += _associations([measures for _, measures in last])
+        elements += _over_rounds(by_round)
     for run in runs:
         for surface_name, (surface_id, about) in results.surfaces(run.run).items():
             label = f"{run.spec.label or run.spec.kind}, seed {run.spec.job.seed}"
-            parts.append(_landscape(label, drawing.read(results, surface_id, surface_name, about)))
+            elements.append(
+                _landscape(label, drawing.read(results, surface_id, surface_name, about))
+            )
     # `run.code` names the software versions that computed the run.
     code = ", ".join(dict.fromkeys(run.code for run in runs))
-    return [*parts, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
+    return [*elements, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
 
 
 def _repeat(code: str, command: str, file: str) -> str:
@@ -300,7 +302,7 @@ def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
     chart.add_layout(bar, "left")
     # Draw each named model's path in the plane, with a dot at its end.
-    for index, (name, points) in enumerate(landscape.marks.items()):
+    for index, (name, points) in enumerate(landscape.positions.items()):
         colour = "black" if name == drawing.AVERAGE else COLOURS[index % len(COLOURS)]
         a, b = map(list, zip(*points, strict=True))
         chart.line(a, b, color=colour, legend_label=name)

@@ -15,9 +15,9 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
     )
 
 
-def percent(share: float | None) -> str:
+def percent(fraction: float | None) -> str:
     """A fraction in percent, without the sign."""
-    return "–" if share is None or math.isnan(share) else f"{100 * share:.1f}"
+    return "–" if fraction is None or math.isnan(fraction) else f"{100 * fraction:.1f}"
 
 
 def number(value: float | None) -> str:

@@ -380,8 +380,8 @@ def _number(stored: float | None) -> float:
 
 
 def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) -> int:
-    marks = ", ".join("?" * len(values))
-    query = f"INSERT INTO {table} ({', '.join(values)}) VALUES ({marks})"
+    placeholders = ", ".join("?" * len(values))
+    query = f"INSERT INTO {table} ({', '.join(values)}) VALUES ({placeholders})"
     return int(database.execute(query, tuple(values.values())).lastrowid or 0)
 
 

@@ -52,7 +52,7 @@ def test_a_random_plane_has_the_model_in_its_middle(evaluator, outcome):
 def test_the_three_models_of_a_plane_have_exact_coordinates(outcome):
     models = outcome.snapshots[-1].local[:3]
     plane = plane_through(models, ["a", "b", "c"])
-    places = torch.tensor([plane.marks[name][0] for name in "abc"])
+    places = torch.tensor([plane.positions[name][0] for name in "abc"])
     torch.testing.assert_close(plane.at(places), models, atol=1e-5, rtol=1e-5)
     torch.testing.assert_close(torch.cdist(places, places), torch.cdist(models, models))
     with pytest.raises(LearnerError, match="on a line"):
@@ -64,7 +64,7 @@ def test_a_plane_of_paths_shows_what_two_dimensions_can():
     path = torch.tensor([[0.0, 0.0], [3.0, 0.0], [3.0, 1.0], [5.0, 2.0]]) @ axes
     plane, variance = principal_plane({"one": path[:2], "other": path[2:]})
     assert variance == pytest.approx(1.0)
-    places = torch.tensor([*plane.marks["one"], *plane.marks["other"]])
+    places = torch.tensor([*plane.positions["one"], *plane.positions["other"]])
     torch.testing.assert_close(plane.at(places), path, atol=1e-5, rtol=1e-5)
 
 

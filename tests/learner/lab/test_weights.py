@@ -95,7 +95,7 @@ def test_sparse_and_dense_matrices_give_equal_products(make_job, monkeypatch, na
     job, x = make_job(gossip={"topology": name}), random_models(20).float()
     dense = Weights(job, 20).at(1).matrix
     monkeypatch.setattr(weights_module, "DENSE_PEERS", 0)
-    monkeypatch.setattr(weights_module, "SPARSE_SHARE", 2.0)
+    monkeypatch.setattr(weights_module, "SPARSE_DENSITY", 2.0)
     sparse = Weights(job, 20).at(1).matrix
     assert (dense.layout, sparse.layout) == (torch.strided, torch.sparse_csr)
     torch.testing.assert_close(sparse @ x, dense @ x, rtol=0, atol=1e-6)
