@@ -1,14 +1,7 @@
 """Reads an experiment file, runs it on all cores, and summarizes the results in a table.
 
-The *laboratory* simulates all peers of a job on one machine. An *experiment* runs a job there many
-times. Its *grid* lists values for some settings, and a *point* of the grid is one combination of
-these values. There is one run for each point, each seed and each *kind*: gossip, or one of the
-baselines (`learner.lab.run`). The commands of `learner.experiments` call this module.
-
-A *script* is a user's own training program. A *base* is a pretrained model on which a job builds.
-To *pin* a base is to write its exact version into the job. *Liars* are simulated Byzantine peers.
-
-An experiment file is TOML:
+The file's *grid* lists values for some settings, and a *point* of the grid is one combination of
+these values. There is one run for each point, each seed and each kind:
 
     name = "ring"
     seeds = [1, 2, 3]
@@ -20,10 +13,8 @@ An experiment file is TOML:
     "gossip.topology" = ["ring", "expander"]
     "optimizer.lr" = [0.01, 0.03]
 
-The main steps are `load` (read the file), `specs` (list the runs), `outcomes` (do the runs) and
-`table` (summarize them). Elsewhere in this file, a variable called `table` is a TOML table, which
-is a dictionary. `setting`, `section` and `found` declare the fields of such a table
-(`learner.schema`); a `found` field is filled in by the program and not by the user.
+The commands of `learner.experiments` call `load` (read the file), `specs` (list the runs),
+`outcomes` (do the runs) and `table` (summarize them).
 """
 
 from __future__ import annotations
@@ -122,22 +113,22 @@ class Spec:
 
 def load(path: Path) -> Experiment:
     """Read an experiment file. Raises SchemaError with every problem, or OSError."""
-    table = read_table(path)
-    job_file = table.get("job_file")
-    overrides = table.get("job", {})
+    toml = read_table(path)
+    job_file = toml.get("job_file")
+    overrides = toml.get("job", {})
     # If [job] names a base in a local folder, make that path absolute.
     if isinstance(overrides, dict) and written_base(overrides):
         overrides = located(overrides, path.parent)
-        table = {**table, "job": overrides}
+        toml = {**toml, "job": overrides}
     # The experiment names a job file. The keys of its own [job] override those of that file.
     if isinstance(job_file, str) and job_file and isinstance(overrides, dict):
         job_from_file = read_table(path.parent / job_file)
         job_from_file = _unpinned(job_from_file) if written_base(overrides) else job_from_file
-        table = {**table, "job": _merged(job_from_file, overrides)}
+        toml = {**toml, "job": _merged(job_from_file, overrides)}
     # `script = "FILE"` is short for a table with that file.
-    if isinstance(table.get("script"), str):
-        table = {**table, "script": {"file": table["script"]}}
-    experiment = parse(Experiment, table, source=str(path), check=_check)
+    if isinstance(toml.get("script"), str):
+        toml = {**toml, "script": {"file": toml["script"]}}
+    experiment = parse(Experiment, toml, source=str(path), check=_check)
     return replace(experiment, directory=str(path.parent.resolve()))
 
 
@@ -162,27 +153,27 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
         where = f"{source} at {point}" if point else source
         # Start from the experiment's own settings, and write the point's values and the seed into
         # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
-        table = {
+        toml = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),
             "script": as_table(experiment.script),
         }
         for key, value in {**point, **seed_override}.items():
             is_job_key = not key.startswith(("liars.", "script."))
-            table = _with_value(table, f"job.{key}" if is_job_key else key, value, where)
-        script_settings = parse(ScriptSettings, table["script"], source=where)
+            toml = _with_value(toml, f"job.{key}" if is_job_key else key, value, where)
+        script_settings = parse(ScriptSettings, toml["script"], source=where)
         if script_settings.file:
-            table["job"] = _merged({"model": {"name": "script"}}, table["job"])
+            toml["job"] = _merged({"model": {"name": "script"}}, toml["job"])
         # If the grid chooses another base than the job, the job's pin does not apply to it.
         if "model.base" in point and point["model.base"] != written_base(experiment.job):
-            table["job"] = _unpinned(table["job"])
-        if base_name := written_base(table["job"]):
+            toml["job"] = _unpinned(toml["job"])
+        if base_name := written_base(toml["job"]):
             if base_name not in pins:
-                pins[base_name] = job_from_table(table["job"], source=where).model.pinned
-            table = _with_value(table, "job.model.pinned", pins[base_name], where)
+                pins[base_name] = job_from_table(toml["job"], source=where).model.pinned
+            toml = _with_value(toml, "job.model.pinned", pins[base_name], where)
         # Check the completed settings, and build the run.
-        job = job_from_table(table["job"], source=where)
-        liars = parse(Liars, table["liars"], source=where)
+        job = job_from_table(toml["job"], source=where)
+        liars = parse(Liars, toml["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
         simulated = experiment.conditions, experiment.federation, liars
         if script is not None and kind == "gossip" and not script.path.is_dir():
@@ -219,9 +210,7 @@ def _script_of(
 
 
 def _unpinned(job: dict[str, Any]) -> dict[str, Any]:
-    """Return a job's table without the pinned version of its base. This is needed if the experiment
-    names another base.
-    """
+    """Return a job's TOML table without its pin, for an experiment that names another base."""
     if not isinstance(model := job.get("model"), dict):
         return job
     return {**job, "model": {key: value for key, value in model.items() if key != "pinned"}}
@@ -416,7 +405,7 @@ def _check(experiment: Experiment, source: str) -> list[Problem]:
 
 
 def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
-    """Merge two nested tables. Where both have a value, that of `over` is taken."""
+    """Combine two nested TOML tables. Where both have a value, that of `over` is taken."""
     both = {
         key: _merged(below[key], value)
         for key, value in over.items()
@@ -425,14 +414,14 @@ def _merged(below: dict[str, Any], over: dict[str, Any]) -> dict[str, Any]:
     return {**below, **over, **both}
 
 
-def _with_value(table: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
-    """Return a copy of a nested table in which a dotted key, such as 'a.b', has `value`."""
+def _with_value(toml: dict[str, Any], key: str, value: Any, source: str) -> dict[str, Any]:
+    """Return a copy of a nested TOML table in which a dotted key, such as 'a.b', has `value`."""
     if key.count(".") >= MAX_LEVELS:
         raise SchemaError([Problem("grid", f"{key:.40}…", TOO_DEEP, "use fewer dots")])
     head, _, rest = key.partition(".")
-    inner = table.get(head, {})
+    inner = toml.get(head, {})
     if rest and head == "algorithm" and isinstance(inner, str):
         inner = {"name": inner}  # algorithm = "NAME" is short for a table
     if rest and not isinstance(inner, dict):
         raise SchemaError([Problem(source, head, f"is not a table and cannot have {rest!r}")])
-    return {**table, head: _with_value(inner, rest, value, source) if rest else value}
+    return {**toml, head: _with_value(inner, rest, value, source) if rest else value}

@@ -1,17 +1,12 @@
-"""Computes which values of a model a round exchanges (`gossip.fragments`).
+"""Computes which values of a model's vector a round exchanges (`gossip.fragments`).
 
-The model is a flat vector: first the trained weights, then any frozen (*fixed*) weights, and then
-the *buffers* that peers average, such as BatchNorm statistics. A large model can be cut into F
-*fragments*, of which each round exchanges one.
-
-Rules kept here:
+Rules kept here, for F fragments:
 - round r exchanges fragment number (r − 1) mod F, so every value is exchanged once in F rounds;
 - a fragment is one range of the trained weights and one range of the buffers. So each message ends
-  with the same number of buffers, which are sent without rounding (`wire_format`);
+  with the same number of buffers, which are sent without rounding (`learner.exchange.wire_format`);
 - all fragments have the same size. To achieve that, the last fragments begin earlier and overlap;
 - fixed weights are in no fragment, because all peers have the same values;
-- *personal* layers, which each peer keeps to itself, are in no fragment either. A model with
-  personal layers has only one fragment.
+- personal layers are in no fragment either. A model with personal layers has only one fragment.
 """
 
 from __future__ import annotations
@@ -87,19 +82,19 @@ class Fragments:
 
 def take(vectors: Tensor, ranges: Ranges) -> Tensor:
     """A copy of the ranges of [n, d], one after the other."""
-    return torch.cat([vectors[:, part] for part in ranges], dim=1)
+    return torch.cat([vectors[:, where] for where in ranges], dim=1)
 
 
 def take_to_cpu(vectors: Tensor, ranges: Ranges) -> Tensor:
     """As `take`, on the CPU. It needs no memory on the vectors' device."""
-    return torch.cat([vectors[:, part].cpu() for part in ranges], dim=1)
+    return torch.cat([vectors[:, where].cpu() for where in ranges], dim=1)
 
 
 def put(vectors: Tensor, ranges: Ranges, values: Tensor) -> None:
     """The inverse of `take`: change the ranges in place. `values` may be on another device."""
-    pieces = values.split_with_sizes([part.stop - part.start for part in ranges], dim=1)
-    for part, piece in zip(ranges, pieces, strict=True):
-        vectors[:, part].copy_(piece)
+    pieces = values.split_with_sizes([where.stop - where.start for where in ranges], dim=1)
+    for where, piece in zip(ranges, pieces, strict=True):
+        vectors[:, where].copy_(piece)
 
 
 def replaced(vectors: Tensor, ranges: Ranges, values: Tensor) -> Tensor:

@@ -1,16 +1,11 @@
-"""Exports a training script's model as a folder that transformers or PEFT can load.
+"""Exports a script's model as a folder that transformers or PEFT can load.
 
-The learner has only the weights; the rest of the model is known to the owner's script. So the
-script sends an *archive*: a zip file with the library's configuration files and a *recipe*, which
-lists the tensors to save (`gossipd.exports.archive`). `keep` stores the archive in the run's
-folder. `assemble` later combines it with a file of exported weights.
+The learner has only the weights. So the script sends an *archive*: a zip file with the library's
+configuration files and a *recipe*, which lists the tensors to save (`gossipd.exports.archive`).
+`keep` stores the archive in the run's folder. `assemble` later combines it with a file of exported
+weights.
 
-A run has one archive for each *layout* (the names and shapes of the exchanged tensors), because the
-run's best model may date from before more layers were unfrozen.
-
-The *learner* is gossipd's process that averages the weights, and the *daemon* is the process that
-starts it. The *owner* runs the peer. A *run* is one training of a job; in this file, `run` is the
-path of its folder, and `folder` is the export.
+A run has one archive for each layout, because its best model may date from before the model grew.
 """
 
 from __future__ import annotations
@@ -40,10 +35,10 @@ NO_ARCHIVE = (
 )
 
 
-def keep(descriptor: int, run: Path, layout: str) -> None:
+def keep(descriptor: int, run_folder: Path, layout: str) -> None:
     """Copy a script's archive into the run's folder, atomically. Raises OSError."""
-    run.mkdir(parents=True, exist_ok=True)
-    path = run / ARCHIVE_NAME.format(layout)
+    run_folder.mkdir(parents=True, exist_ok=True)
+    path = run_folder / ARCHIVE_NAME.format(layout)
     with (
         open(descriptor, "rb", closefd=False) as stream,
         whole_file(path, private=True, unfinished=path.with_name(f".{path.name}")) as copy,
@@ -52,13 +47,15 @@ def keep(descriptor: int, run: Path, layout: str) -> None:
         shutil.copyfileobj(stream, copy)
 
 
-def assemble(file: Path, run: Path, folder: Path) -> list[str]:
-    """Write `folder` from the exported weights in `file` and an archive in the run's folder `run`.
+def assemble(file: Path, run_folder: Path, folder: Path) -> list[str]:
+    """Write `folder` from the exported weights in `file` and an archive in `run_folder`.
 
     Uses the newest archive that fits the weights. Returns the names of the written files. Raises
     LearnerError.
     """
-    archives = sorted(run.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns)
+    archives = sorted(
+        run_folder.glob(ARCHIVE_NAME.format("*")), key=lambda path: -path.stat().st_mtime_ns
+    )
     problems: list[LearnerError] = []
     for path in archives:
         try:
@@ -108,7 +105,7 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
                 tensor = _frozen_tensor(archive, source, dtype, shape)
             tensors[name] = tensor.to(dtype)
         checkpoint.export_tensors(folder / recipe["weights"], tensors, metadata)
-    # Step 3: copy the library's configuration files. A *member* is a file in the zip archive.
+    # Step 3: copy the library's configuration files.
     for member, (name, _) in zip(members, sizes, strict=True):
         with archive.open(member) as stream, (folder / name).open("xb") as copy:
             shutil.copyfileobj(stream, copy)

@@ -1,18 +1,7 @@
 """Builds the built-in trainer from a job and a data set.
 
-A live peer calls `one_peer`. The *laboratory*, which simulates all peers in one process, calls
-`many_peers`. A `part` is a peer's index in the partition of the data. A *base* is a pretrained
-encoder, and the *head* is the small network on top of it. A *private* job trains with differential
-privacy.
-
-This module also computes the digests by which peers check that their models fit together. A *mark*
-is a fingerprint of frozen weights, which peers must have in common but do not exchange. There are
-two kinds: `frozen_mark` is one coarse mark of all these weights, and `frozen_marks` has one for
-each tensor.
-
-A model is one flat vector of d values, and its *layout* lists the tensors in it. The first
-`layout.trained` values are the parameters, frozen or not, and the rest are buffers. The last
-`layout.fixed` of the parameters are the weights that `model.trained` freezes.
+A live peer calls `one_peer`, and the laboratory calls `many_peers`. This module also computes the
+digests and marks by which peers check that their models fit together.
 """
 
 from __future__ import annotations
@@ -121,8 +110,6 @@ def one_peer_on(
     # Samples that are not one tensor are read from disk, ahead of the steps that need them.
     inputs = x if isinstance(x, Tensor) else UpcomingBatches(x, batches)
     dropout = seeds.generator(job.seed, part, "dropout").get_state()
-    # `compute` runs the forward and backward passes. In a private job, `PrivateGradients` wraps it
-    # for DP-SGD: it clips each record's gradient, and adds noise.
     computation_class = OneModule if device == CPU else Accelerated
     compute: Computation = computation_class(
         model, layout, inputs, samples.y_train, dropout, Objective.of(job), secret=random
@@ -140,7 +127,7 @@ def one_peer_on(
         training=_training(job),
         frozen=frozen,
         penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
-        shares=_lr_shares(job, model, layout, device) if job.model.tunes_base else None,
+        lr_multipliers=_multipliers(job, model, layout, device) if job.model.tunes_base else None,
     )
     if job.privacy.active and not is_live:
         trainer.use_noise(*_noise(job, [count]))
@@ -238,7 +225,7 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
     # If earlier releases would keep other layers personal, the digest must differ from theirs.
     head = "another head" if layout.has_other_head else ""
-    compared = [part for part in (dataset.class_names, body, head) if part]
+    compared = [item for item in (dataset.class_names, body, head) if item]
     if not compared:
         return layout.digest
     words = json.dumps([layout.digest, *compared]).encode()
@@ -251,16 +238,16 @@ def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     """
     mark = frozen_mark(layout, x)
     names = ", ".join(dataset.class_names)
-    parts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
-    return ", ".join(part for part in parts if part)[:120]
+    texts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
+    return ", ".join(text for text in texts if text)[:120]
 
 
 def frozen_mark(layout: Layout, x: Tensor) -> str:
-    """Return a short fingerprint of the frozen weights that ignores rounding errors. Return '' if
+    """Return one short mark of all frozen weights, which ignores rounding errors. Return '' if
     the vector has no weights that `model.trained` freezes.
 
-    This fingerprint is weak: fine-tuning hardly changes it. It is kept for peers of earlier
-    releases. Newer peers also compare `frozen_marks`.
+    This mark is weak: fine-tuning hardly changes it. It is kept for peers of earlier releases.
+    Newer peers also compare `frozen_marks`, which has one for each tensor.
     """
     if not layout.fixed:
         return ""
@@ -292,22 +279,22 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     )
 
 
-def _lr_shares(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
+def _multipliers(job: Job, model: nn.Module, layout: Layout, device: torch.device) -> Tensor:
     """Return a factor of the learning rate for each trained value: 1 for the head, and
     `optimizer.base_share` or its default for the base.
     """
-    share = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
-    if job.algorithm.name == "gtadam" and share != 1:
+    base_multiplier = job.optimizer.base_share or settings.BASE_SHARES[job.model.trained]
+    if job.algorithm.name == "gtadam" and base_multiplier != 1:
         reason = "gtadam moves the base as fast as the head"
         raise LearnerError(
             "job", Message(reason, "take dpsgd, or a low lr and optimizer.base_share = 1")
         )
-    shares = torch.ones(layout.dimension, device=device)
+    lr_multipliers = torch.ones(layout.dimension, device=device)
     names = of_base(model)
-    for entry, part in zip(layout.entries, layout.parts(shares), strict=True):
+    for entry, view in zip(layout.entries, layout.parts(lr_multipliers), strict=True):
         if entry.name in names:
-            part.fill_(share)
-    return shares[: layout.trained]
+            view.fill_(base_multiplier)
+    return lr_multipliers[: layout.trained]
 
 
 def _noise(job: Job, counts: Sequence[int]) -> list[float]:
@@ -329,7 +316,7 @@ def _optimizer(job: Job) -> settings.Optimizer:
 
 def _training(job: Job) -> settings.Training:
     """Return the job's training settings. A private job ignores `passes`, because its noise is
-    planned for a fixed number of steps and a fixed batch size.
+    chosen for a fixed number of steps and a fixed batch size.
     """
     return dataclasses.replace(job.training, passes=0) if job.privacy.active else job.training
 

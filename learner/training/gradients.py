@@ -1,19 +1,8 @@
 """Computes gradients and evaluates models for the built-in trainer.
 
-`Computation` is the interface. `OneModule` implements it for one peer with any torch module.
-`ManyPeers` implements it for many simulated peers in one batched computation. `ValuesOnly` is a
-stub for plain numbers that are only averaged. A model is a row of the matrix x; its *layout* says
-where each tensor is in that row. An `Objective` computes the task's loss.
-
-gossipd's network for tables has three layers of its own. `Bends` expands the input columns into
-many features. `Beside` holds a linear layer, and appends that layer's activations to its input.
-`SiteIntercepts` adds a bias that depends on the data owner.
-
-Rules kept here:
-- models and gradients are flat vectors in the layout's order; the gradient of a buffer is zero;
-- both implementations compute the same function and differ only by rounding. `ManyPeers` is for
-  models of plain layers, which depend only on weights and batch; models with randomness or
-  statistics (dropout, BatchNorm) need `OneModule`.
+`Computation` is the interface. `OneModule` implements it for one peer with any torch module, and
+`ManyPeers` for many simulated peers in one batched computation. Both compute the same function, and
+differ only by rounding. A gradient is a flat vector like a model, with zeros for the buffers.
 """
 
 from __future__ import annotations
@@ -40,7 +29,11 @@ from learner.training.evaluation import Evaluation, KeptOutputs, evaluate
 from learner.training.objective import Objective
 from learner.training.torch_internals import WORDS_OF_STATE, has_hooks, random_state
 
-# Cheap layers that depend only on weights and input: computing many peers at once is faster.
+# Cheap layers that depend only on weights and input: computing many peers at once is faster. Layers
+# with randomness or statistics (dropout, BatchNorm) need `OneModule`.
+# The last three are from gossipd's network for tables. `Bends` expands the input columns into many
+# features. `Beside` holds a linear layer, and appends that layer's activations to its input.
+# `SiteIntercepts` adds a bias that depends on the site.
 PLAIN = (
     nn.Sequential, nn.Linear, nn.Flatten, nn.Identity, nn.ReLU, nn.LeakyReLU, nn.Tanh, nn.Sigmoid,
     nn.GELU, nn.SiLU, nn.ELU, Bends, Beside, SiteIntercepts,
@@ -111,26 +104,25 @@ class OneModule:
         computation runs on the model's device. `random` is the first state of the CPU's random
         generator.
 
-        If `secret` is given, each step with differential privacy draws a new random state from it.
-        A dropout mask depends on a record's position in the batch, so masks must be neither known
-        nor repeated.
+        If `secret` is given, each step of a private job draws a new random state from it. A dropout
+        mask depends on a record's position in the batch, so masks must be neither known nor
+        repeated.
         """
         self._secret = secret
         self._model = model
         self._layout = layout
-        self._x = x  # the samples; in the methods, the argument `x` is the models instead
-        self._y = y
+        self._inputs = x
+        self._targets = y
         self._objective = objective
         self._device = next(model.parameters()).device
         self._random = RandomStates(random, self._device)
         self._trained = {name: p for name, p in model.named_parameters() if p.requires_grad}
         self._still_layers = still_layers(model)  # they are not trained, and stay in eval mode
-        # For DP-SGD, choose the function that clips each record's gradient and sums them up. It
-        # depends on the kind of model (`learner.training.per_record`).
+        # For DP-SGD: the function that clips each record's gradient, and sums them up.
         self._clip_and_sum = per_record.of_module
         if per_record.is_sequence(model):
             self._clip_and_sum = per_record.of_sequence
-        elif any(isinstance(layer, Body) for layer in model.modules()):  # a pretrained encoder
+        elif any(isinstance(layer, Body) for layer in model.modules()):  # the model has a base
             self._clip_and_sum = per_record.one_by_one
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
@@ -153,7 +145,7 @@ class OneModule:
         if not len(batch):
             return torch.zeros_like(x), torch.zeros(1, device=x.device)
         self._prepare(x, may_share=self._clip_and_sum is per_record.of_sequence)
-        samples = self._x[batch].to(self._device), self._y[batch].to(self._device)
+        samples = self._inputs[batch].to(self._device), self._targets[batch].to(self._device)
         if self._secret is not None:
             self._random.restore({"random": random_state(self._secret.uniform(WORDS_OF_STATE))})
         with self._random.in_use():
@@ -194,8 +186,8 @@ class OneModule:
         self._layout.put_kept(self._model, kept)
 
     def _loss(self, batch: Tensor) -> Tensor:
-        x = self._x[batch].to(self._device)
-        y = self._y[batch].to(self._device)
+        x = self._inputs[batch].to(self._device)
+        y = self._targets[batch].to(self._device)
         try:
             with self._objective.computing(self._device):
                 return self._objective.loss(self._model(x), y)
@@ -209,10 +201,10 @@ class OneModule:
     def _flat(self, by_name: Mapping[str, Tensor | None]) -> Tensor:
         """Join the named gradients into one vector [d], with zeros for all other tensors."""
         flat = torch.zeros(self._layout.dimension, device=self._device)
-        parts = self._layout.parts(flat)
-        for part, entry in zip(parts, self._layout.entries, strict=True):
+        views = self._layout.parts(flat)
+        for view, entry in zip(views, self._layout.entries, strict=True):
             if (gradient := by_name.get(entry.name)) is not None:
-                part.copy_(gradient)
+                view.copy_(gradient)
         return flat
 
 
@@ -230,8 +222,8 @@ class ManyPeers:
         """All peers' samples x float32 [m, …] with targets y; batches are indices into these."""
         self._model = model
         self._layout = layout
-        self._x = x
-        self._y = y
+        self._inputs = x
+        self._targets = y
         self._objective = objective
         self._device = next(model.parameters()).device
 
@@ -271,7 +263,8 @@ class ManyPeers:
         """
         chosen, sample_weights = padded(batches)
         return tuple(
-            tensor.to(self._device) for tensor in (self._x[chosen], self._y[chosen], sample_weights)
+            tensor.to(self._device)
+            for tensor in (self._inputs[chosen], self._targets[chosen], sample_weights)
         )
 
     def _outputs(
@@ -283,7 +276,7 @@ class ManyPeers:
         """Run the n models `weights` on their inputs [n, b, …], and return float32 [n, b, k]. If
         `layers` is given, store each linear layer's input and output in it.
         """
-        parts = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
+        views = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
         # The loop visits a `Beside` just before its linear layer. It is kept here for that one
         # step, to join the layer's input and output.
         beside = None
@@ -295,8 +288,8 @@ class ManyPeers:
                 beside = layer
             elif isinstance(layer, nn.Linear):
                 # [n, samples, in] @ [n, in, out] gives [n, samples, out].
-                matrix = parts[f"{name}.weight"].transpose(1, 2)
-                bias = parts.get(f"{name}.bias")
+                matrix = views[f"{name}.weight"].transpose(1, 2)
+                bias = views.get(f"{name}.bias")
                 flat = inputs.flatten(1, -2)  # Linear works on the last of any dimensions
                 flat = (
                     torch.bmm(flat, matrix)
@@ -311,7 +304,7 @@ class ManyPeers:
                 inputs = outputs if beside is None else beside.joined(inputs, outputs)
                 beside = None
             elif isinstance(layer, SiteIntercepts):
-                inputs = inputs + layer.chosen(parts[f"{name}.intercepts"])[:, None]
+                inputs = inputs + layer.chosen(views[f"{name}.intercepts"])[:, None]
             elif isinstance(layer, nn.Flatten):
                 inputs = inputs.flatten(2)  # keep the dimensions of the peers and the samples
             elif not isinstance(layer, nn.Sequential):
@@ -380,7 +373,7 @@ class ManyPeers:
 
 
 class ValuesOnly:
-    """Peers with the model `values`, which has no loss (algorithm consensus)."""
+    """A stub for the model `values`: numbers that the algorithm `consensus` only averages."""
 
     def __init__(self, model: nn.Module, layout: Layout) -> None:
         self._model = model

@@ -1,7 +1,6 @@
 """Computes a job's loss, and sets the floating-point precision of the forward pass.
 
-The loss depends on the job's *task*, such as classification or regression. `gossipd.tasks.task`
-defines the tasks and the shapes of their outputs and targets.
+`gossipd.tasks.task` defines the shapes of each task's outputs and targets.
 """
 
 from __future__ import annotations
@@ -37,9 +36,9 @@ class Objective:
         """The loss of each sample, float32 [..., b], for outputs [..., b, k]."""
         return self.task.losses(outputs.float(), y)
 
-    def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
+    def batch_losses(self, outputs: Tensor, y: Tensor, sample_weights: Tensor) -> Tensor:
         """The mean loss of each of n padded batches, float32 [n]; see `Task.batch_losses`."""
-        return self.task.batch_losses(outputs.float(), y, shares)
+        return self.task.batch_losses(outputs.float(), y, sample_weights)
 
     def loss(self, outputs: Tensor, y: Tensor, reduction: str = "mean") -> Tensor:
         """The mean or the sum of the samples' losses, float32 []."""

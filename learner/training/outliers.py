@@ -1,15 +1,12 @@
-"""Skips batches that would wreck the model (`training.guard`), in one peer's built-in trainer.
+"""The guard of the built-in trainer: skips batches that would wreck the model (`training.guard`).
 
 A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
 is covered. Scripts take their steps themselves: see `gossipd.script.guard.outliers`.
 
-Theory of operation. A gradient far larger than the recent ones is suspicious. The trainer then
-*rehearses* its next steps twice, with and without that batch, and undoes both tries. The batch
-is replaced only if the model is worse with it, or if a value is not finite.
-
-"Far larger" always means by more than the factor JUMP. *Running statistics* are the means and
-variances that layers such as BatchNorm update in each forward pass. An *accident* is a batch that
-was replaced, or whose effect was limited. A *private* job is one with differential privacy.
+Theory of operation. A gradient that exceeds the recent ones by more than the factor JUMP is
+suspicious. The trainer then *rehearses* its next steps twice, with and without that batch, and
+undoes both tries. The batch is replaced only if the model is worse with it, or if a value is not
+finite. An *accident* is a batch that was replaced, or whose effect was limited.
 
 Rules kept here:
 - a suspicion costs only time: without evidence of harm, training gives the same bits;
@@ -18,7 +15,7 @@ Rules kept here:
   used: BatchNorm's statistics are put back, and Adam gets its gradient at the usual size;
 - a single batch does not raise the limit, so a bad record is caught in every epoch;
 - after MAX_REPLACED successive batches, the cause is no single record. The next one is used;
-- private jobs have no such guard. Their clipping bounds each record, and another batch would spend
+- private jobs have no guard. Their clipping bounds each record, and another batch would spend
   privacy that was not counted.
 """
 
@@ -52,7 +49,7 @@ if TYPE_CHECKING:
 MAX_REPLACED = 100
 # A model is worse if its loss is higher by this fraction, and by at least MIN_HARM. The second
 # bound lets a rare class be learnt: its batches multiply a converged loss, which is near 0.
-WORSE_SHARE = 0.5
+WORSE_FRACTION = 0.5
 MIN_HARM = 0.1 * MIN_SCALE
 
 CHECK_DATA = "look for extreme or missing numbers in your data, such as 999999"
@@ -70,7 +67,7 @@ class Batch:
 
 @dataclass(frozen=True, slots=True)
 class Rehearsal:
-    """What happened in a trial of the next steps."""
+    """What happened in one try of the next steps."""
 
     losses: list[float]  # the loss of each step
     gradient: float  # the median norm of the gradients
@@ -136,45 +133,45 @@ class BatchGuard:
         if not math.isfinite(gradient_norm + statistics_norm):
             return None
         # 1. The normal case: neither the gradient nor the running statistics have jumped.
-        reference_norm = max(self._recent, default=MIN_SCALE)
+        usual_norm = max(self._recent, default=MIN_SCALE)
         statistics_norm_before = _norm(before)
         statistics_jumped = statistics_norm > JUMP * statistics_norm_before
-        if gradient_norm <= JUMP * reference_norm and not statistics_jumped:
+        if gradient_norm <= JUMP * usual_norm and not statistics_jumped:
             self._recent.append(gradient_norm)
             return batch
 
         # 2. The batch is suspicious, so try the next steps without it. At the start of training
-        # there are no recent norms; then the gradients of these steps are the reference.
-        without_batch = self._rehearse(None, draw, before, limit=JUMP * reference_norm)
+        # there are no recent norms; then the gradients of these steps give the usual norm.
+        without_batch = self._rehearse(None, draw, before, limit=JUMP * usual_norm)
         if not self._recent and math.isfinite(without_batch.gradient):
-            reference_norm = without_batch.gradient
+            usual_norm = without_batch.gradient
         is_limited = False
         # 3. The gradient has jumped. Try the same steps with the batch, and replace the batch if
         # the losses are worse.
-        if gradient_norm > JUMP * reference_norm:
-            with_batch = self._rehearse(batch, draw, before, limit=JUMP * reference_norm)
+        if gradient_norm > JUMP * usual_norm:
+            with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual_norm)
             if _is_worse(with_batch.losses, without_batch.losses, float(batch.losses)):
                 return None
             # The losses are not worse. If the next gradients are large too, the data have changed,
-            # and this norm is the new reference.
+            # and this norm is the usual one from now on.
             if gradient_norm <= JUMP * without_batch.gradient:
-                reference_norm = gradient_norm
+                usual_norm = gradient_norm
             elif with_batch.moment > max(JUMP * without_batch.moment, MIN_SCALE):
                 # The batch would inflate Adam's second moments, and so shrink later steps. Use it,
-                # but scale its gradient down to the reference.
-                batch = replace(batch, gradients=batch.gradients * (reference_norm / gradient_norm))
+                # but scale its gradient down to the usual norm.
+                batch = replace(batch, gradients=batch.gradients * (usual_norm / gradient_norm))
                 is_limited = True
         # 4. The statistics have jumped. Undo the batch's effect on them if normal batches leave
-        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is normal²
-        # < new · old.
+        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is
+        # normal² < new · old.
         if (
             statistics_jumped
             and without_batch.statistics**2 < statistics_norm * statistics_norm_before
         ):
             _put_back(self._buffers(), before)
             is_limited = True
-        # A single large batch must not raise the reference.
-        self._recent.append(min(gradient_norm, reference_norm))
+        # A single large batch must not raise the usual norm.
+        self._recent.append(min(gradient_norm, usual_norm))
         if is_limited:
             self._limited += 1
         return batch
@@ -225,7 +222,7 @@ def _is_worse(losses: list[float], others: list[float], suspected: float) -> boo
     """
     is_loss_positive = min(others) > 0
     worse = sum(
-        loss > other + max(WORSE_SHARE * abs(other), MIN_HARM)
+        loss > other + max(WORSE_FRACTION * abs(other), MIN_HARM)
         and (is_loss_positive or are_far_apart(loss, suspected))
         for loss, other in zip(losses, others, strict=True)
     )

@@ -1,18 +1,12 @@
-"""Computes the *loss landscape* of a stored simulation run: the loss on a grid in a two-dimensional
-plane of model weights.
+"""Computes the loss landscape of a stored run.
 
 There are three kinds of plane:
 - `random`: two random directions around the average model;
 - `models`: the plane through the average and the two peers' models that are furthest apart;
 - `paths`: the plane that best shows how all models moved during training.
 
-A `Snapshot` has all peers' models in one round. Every evaluated point is stored (as part of a
-*surface*), so an interrupted computation continues, and drawing again costs nothing.
-
-In a snapshot, `start` has the models before the round, `local` has them after the local steps, and
-`mixed` has them after the averaging; each is float32 [peers, d]. The *evaluator* computes the loss
-of any weights. A `Point` is a pair of grid indices, and its `Values` are (loss, accuracy).
-`Results` is the store of runs.
+Every evaluated point is stored, so an interrupted computation continues, and drawing again costs
+nothing.
 """
 
 from __future__ import annotations
@@ -50,7 +44,7 @@ class Landscape:
     a: list[float]  # the grid's coordinates along the first axis
     b: list[float]  # the grid's coordinates along the second axis
     losses: list[list[float]]  # `losses[j][i]` is the loss at the coordinates (a[i], b[j]).
-    marks: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
+    positions: dict[str, list[tuple[float, float]]]  # The coordinates of named models.
     # For a plane of paths: the fraction of the models' variance that lies in it. Otherwise None.
     variance: float | None
     evaluated: int  # The number of points that were evaluated and not interpolated.
@@ -79,7 +73,7 @@ def compute(
         # The description with which `read` can rebuild the landscape without the models.
         about = {
             "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
-            "high": plane.high, "marks": plane.marks, "variance": variance,
+            "high": plane.high, "marks": plane.positions, "variance": variance,
         }  # fmt: skip
         surface = results.surface(stored.run, f"{kind} on {on}", about)
 
@@ -101,7 +95,7 @@ def on_plane(
 ) -> Landscape:
     """The landscape of a plane, without a store."""
     points = _explore(evaluator, plane, samples, size, {}, lambda new_points: None)
-    return _landscape(name, plane.low, plane.high, plane.marks, size, points, variance)
+    return _landscape(name, plane.low, plane.high, plane.positions, size, points, variance)
 
 
 def _explore(
@@ -141,17 +135,17 @@ def _explore(
 
 def read(results: Results, surface: int, name: str, about: dict[str, Any]) -> Landscape:
     """Load a stored landscape. `about` is its stored description."""
-    marks = {mark: [(a, b) for a, b in places] for mark, places in about["marks"].items()}
+    positions = {model: [(a, b) for a, b in places] for model, places in about["marks"].items()}
     low, high = ((a, b) for a, b in (about["low"], about["high"]))
     points = results.points(surface)
-    return _landscape(name, low, high, marks, about["size"], points, about["variance"])
+    return _landscape(name, low, high, positions, about["size"], points, about["variance"])
 
 
 def _landscape(
     name: str,
     low: tuple[float, float],
     high: tuple[float, float],
-    marks: dict[str, list[tuple[float, float]]],
+    positions: dict[str, list[tuple[float, float]]],
     size: int,
     points: Mapping[Point, Values],
     variance: float | None,
@@ -161,7 +155,7 @@ def _landscape(
     """
     steps = [k / (size - 1) for k in range(size)]
     a, b = ([low[k] + step * (high[k] - low[k]) for step in steps] for k in (0, 1))
-    return Landscape(name, a, b, filled(size, points), marks, variance, len(points))
+    return Landscape(name, a, b, filled(size, points), positions, variance, len(points))
 
 
 def _at(plane: Plane, axis: int, number: int, size: int) -> float:
