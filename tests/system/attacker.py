@@ -32,7 +32,7 @@ from overlay.enrolment.protocol import Enrolled, enrol
 from overlay.enrolment.tickets import read_ticket
 from overlay.identity.certificates import certify
 from overlay.identity.keys import read_key, sign
-from overlay.membership.signatures import RECORD
+from overlay.membership.signatures import ENTRY
 from overlay.transport import tls
 from overlay.transport.tls_stream import alert_of
 from overlay.transport.websocket import HandshakeFailed, Tcp, open_unwrapping_nursery
@@ -230,7 +230,7 @@ def certified_by(founder: Path, folder: Path, *, lifetime_s: float) -> Attacker:
 def sign_as(attacker: Attacker, record: MemberEntry) -> MemberEntry:
     """Somebody's record with the attacker's signature in the place of theirs."""
     network = attacker.credentials.network
-    return replace(record, signature=sign(attacker.credentials.key, RECORD, network, record.words))
+    return replace(record, signature=sign(attacker.credentials.key, ENTRY, network, record.words))
 
 
 # Lines.

@@ -11,12 +11,12 @@ from daemon.job.posting.notice_forms import REMOVE
 from learner.job.settings import Job, Model, Partition, Training
 
 FIRST = Job(
-    name="first", model=Model("linear"), partition=Partition(job_entries=4),
+    name="first", model=Model("linear"), partition=Partition(parts=4),
     training=Training(rounds=100_000, local_steps=1),
 )  # fmt: skip
-SECOND = dataclasses.replace(FIRST, name="second", seed=2, partition=Partition(job_entries=3))
+SECOND = dataclasses.replace(FIRST, name="second", seed=2, partition=Partition(parts=3))
 
-TURN_S = 20.0
+TIME_SLICE_S = 20.0
 
 
 def of(peer, name="second"):
@@ -65,7 +65,7 @@ async def test_two_jobs_train_beside_each_other(peers):
 
 
 async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypatch):
-    monkeypatch.setattr("daemon.job.training.places.TURN_S", TURN_S)
+    monkeypatch.setattr("daemon.job.training.places.TIME_SLICE_S", TIME_SLICE_S)
     async with peers() as start:
         a, b = [await start(n, job=FIRST if n == "a" else None, work_s=1.0) for n in "ab"]
         await second_job(a, b)
@@ -74,15 +74,17 @@ async def test_jobs_take_turns_where_a_peer_trains_one_at_a_time(peers, monkeypa
             return [peer.progress.state == "training", of(peer).local.progress.state == "training"]
 
         for _ in range(4):  # both peers train the same one
-            await b.until(lambda: True in training(a) and training(a) == training(b), 2 * TURN_S)
+            await b.until(
+                lambda: True in training(a) and training(a) == training(b), 2 * TIME_SLICE_S
+            )
             now = training(a)
             assert now.count(True) == 1
-            await b.until(lambda now=now: training(a) == now[::-1], 2 * TURN_S)
+            await b.until(lambda now=now: training(a) == now[::-1], 2 * TIME_SLICE_S)
         assert a.progress.position.round > 10
         assert round_of(b) > 10
         # One that is more important does not wait for its turn.
         await b.catalogue.join(of(b), Terms(joined=True, priority=1))
-        await trio.sleep(3 * TURN_S)
+        await trio.sleep(3 * TIME_SLICE_S)
         assert training(b) == [False, True]
 
 

@@ -22,7 +22,7 @@ STUDY = dataclasses.replace(FIRST, study=Study(sites=("a", "b")))
 
 @pytest.fixture(autouse=True)
 def turn_of_the_first_job(monkeypatch):
-    monkeypatch.setattr(Places, "turn", 0)
+    monkeypatch.setattr(Places, "time_slice", 0)
 
 
 @pytest.mark.parametrize(("job", "reason"), [(NEEDS_TWO, "at least 2"), (STUDY, "waits for b")])

@@ -76,7 +76,7 @@ async def test_a_missing_owner_is_named_and_its_last_model_kept(peers, tmp_path,
         assert by_name["c"]["missing"].startswith(reason)
         if not event:
             assert (run["missing"], run["last_complete_round"]) == ("", None)
-            with pytest.raises(RpcError, match="no owner has stopped"):
+            with pytest.raises(RpcError, match="has kept no such model"):
                 await exported(a.peer, tmp_path, last_complete=True)
             return
         assert run["missing"].startswith("c took part in ")

@@ -225,7 +225,7 @@ def test_the_trackers_sum_to_the_gradients_of_the_present_peers(
     for _ in range(12):
         peers.step()
         present = [
-            group for group, is_there in peers._groups_and_presence(peers.present) if is_there
+            group for group, is_there in peers._batches_and_presence(peers.present) if is_there
         ]
         sums = [
             sum(group.memory[key].sum(0) for group in present) for key in ("tracker", "gradient")
@@ -240,7 +240,7 @@ def test_push_sum_preserves_the_mass(make_job, lockstep, conditions):
     for _ in range(12):
         peers.step()
         present = [
-            group for group, is_there in peers._groups_and_presence(peers.present) if is_there
+            group for group, is_there in peers._batches_and_presence(peers.present) if is_there
         ]
         mass = float(sum(group.memory["mass"].sum() for group in present))
         assert mass == pytest.approx(len(peers.present), rel=1e-5)

@@ -32,7 +32,7 @@ def test_no_query_and_no_job_has_a_relay(network, sites, relays):
     table = table_of(sites[0], sites + relays)
     members = Participants(table)
     without = table_of(sites[0], sites)
-    for query in ("records", "live", "members"):
+    for query in ("entries", "live", "members"):
         assert getattr(members, query)() == getattr(without, query)()
     for query in ("get", "state", "is_live"):
         assert not getattr(members, query)(relays[0].id)

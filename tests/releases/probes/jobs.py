@@ -125,7 +125,8 @@ reading = sys.modules[lab.run.__module__].data
 reading.load = read_once(reading.load)
 if assembly := sys.modules.get("learner.training.assembly"):
     # Private steps get a fixed noise: opacus takes many seconds to find the least one.
-    assembly.planned = lambda job, count: SimpleNamespace(noise=1.1)
+    assembly.job_noise_schedule = lambda job, count: SimpleNamespace(noise=1.1)
+    assembly.planned = assembly.job_noise_schedule  # its name up to 0.6.0
 TRAINED, OBSERVED = {}, {}
 for name, case in json.loads(Path(sys.argv[2]).read_text()).items():
     try:

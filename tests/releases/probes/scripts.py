@@ -72,7 +72,8 @@ def trained(name, job, ask, folder):
     if hasattr(ready, "facts"):  # peers of two releases mix only if these are equal
         found[f"{name}: facts"] = ready.facts
     if job.privacy.active:
-        plan, _ = ask(messages.ScheduleNoise(1, (), 0.0, 1e-5, 0.0))
+        schedule_noise = getattr(messages, "ScheduleNoise", None) or messages.PlanPrivacy
+        plan, _ = ask(schedule_noise(1, (), 0.0, 1e-5, 0.0))
         found[name]["plan"] = [plan.noise, plan.rate, plan.steps]
     for number in range(1, ROUNDS + 1):
         done, sent = ask(messages.RunLocal(number))

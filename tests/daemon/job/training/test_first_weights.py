@@ -58,7 +58,7 @@ async def test_a_founder_that_attaches_later_gives_its_weights(peers, network, c
 
 
 async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, network, monkeypatch):
-    monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
+    monkeypatch.setattr(first_weights, "LEADER_S", 0.0)
     async with peers() as start:
         leader, *others = await network(start, 3)
         scripts = [script_of(other, 0) for other in others] + [script_of(leader, 100)]
@@ -73,7 +73,7 @@ async def test_below_min_peers_the_founder_is_awaited_without_a_limit(peers, net
 async def test_without_the_founders_script_the_lowest_id_counts(
     peers, network, monkeypatch, founder_is
 ):
-    monkeypatch.setattr(first_weights, "FOUNDER_S", 20 if founder_is == "without a script" else 1e9)
+    monkeypatch.setattr(first_weights, "LEADER_S", 20 if founder_is == "without a script" else 1e9)
     async with peers() as start:
         leader, lowest, other = await network(start, 3, late_s=1e6)
         scripts = script_of(lowest, 50), script_of(other, 0)
@@ -89,7 +89,7 @@ async def test_without_the_founders_script_the_lowest_id_counts(
 
 
 async def test_a_founder_that_is_too_late_is_told_what_it_got(peers, network, monkeypatch, capsys):
-    monkeypatch.setattr(first_weights, "FOUNDER_S", 0.0)
+    monkeypatch.setattr(first_weights, "LEADER_S", 0.0)
     async with peers() as start:
         leader, other = await network(start)
         script, late = script_of(other, 0), script_of(leader, 100)
@@ -208,7 +208,7 @@ async def test_a_job_with_privacy_hashes_no_first_weights(peers, privacy):
 
 async def test_an_older_founder_is_not_awaited(peers, network, monkeypatch):
     """It would itself wait for the lowest id."""
-    monkeypatch.setattr(first_weights, "FOUNDER_SINCE", 1000)
+    monkeypatch.setattr(first_weights, "LEADER_SINCE", 1000)
     async with peers() as start:
         leader, other = await network(start)
         script_of(other, 0)
