@@ -98,16 +98,14 @@ async def test_reasons_of_shared_data(peers, small_job, changes, code):
 async def test_only_the_author_of_a_job_is_told_who_is_slow(peers, small_job):
     async with peers() as start:
         # Long rounds, because the end of a round replaces the reason that is set here.
-        leader_name, slow, other = [
-            await start(name, work_s=20) for name in ("author", "slow", "other")
-        ]
-        await linked(leader_name, slow, other)
-        await leader_name.job.spreader.submit(trained(small_job, rounds=100_000))
+        author, slow, other = [await start(name, work_s=20) for name in ("author", "slow", "other")]
+        await linked(author, slow, other)
+        await author.job.spreader.submit(trained(small_job, rounds=100_000))
         await slow.until_state("training")
         slow.local.progress.health.slow = reasons.SLOW_WORK
         slow.local.touch()
-        await leader_name.until(lambda: left_out(leader_name.job))
-        assert left_out(leader_name.job)[0].found.startswith("slow is slow: it computes longer")
+        await author.until(lambda: left_out(author.job))
+        assert left_out(author.job)[0].found.startswith("slow is slow: it computes longer")
         # In a network with certificates, a job has an author, and the others are not.
         other.local.progress.leader_name = "author"
         assert left_out(other.job) == []
