@@ -1,14 +1,9 @@
 """Runs all statistics that a job asks for: Table 1, a regression, survival curves.
 
-"Table 1" is the table of a clinical paper that describes the patients, column by column.
+docs/studies/statistics.md describes the methods.
 
-Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
-sites (see `computation`), so all sites end with the same result. docs/studies/statistics.md
-describes the methods.
-
-Each owner sets the minimum number of patients behind a published figure. The highest of these
-limits, `min_records`, applies to the whole study. It also holds for what is left of a total when a
-site subtracts its own part (see `disclosure`).
+The highest of the owners' thresholds, `min_records`, applies to the whole study. It also holds for
+what is left of a total when a site subtracts its own part (see `disclosure`).
 """
 
 from __future__ import annotations
@@ -37,9 +32,7 @@ from learner.job.settings import Job
 
 
 def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistics]:
-    """Compute the job's statistics over all sites. The result names what could not be computed.
-
-    `rows` is this site's table, and `group` the sites that compute together."""
+    """Compute the job's statistics over all sites. The result names what could not be computed."""
     analysis = Analysis.of(job)
     settings = job.statistics
 
@@ -120,7 +113,6 @@ def statistics(job: Job, rows: Rows, group: Group) -> Computation[StudyStatistic
         )
         result = replace(result, curves=survival)
     return replace(
-        # `notes` are worded for the terminal; `page_wording` has the web page's wording.
         result,
         notes=[str(note) for note in notes],
         page_wording=page_wording([*notes, failure]),
@@ -140,8 +132,10 @@ def _on_threshold(asked: int, min_records: int) -> list[Message]:
 
 
 def _described_columns(rows: Rows, analysis: Analysis) -> list[str]:
-    """Choose the columns of Table 1. By arm it is a baseline table, which leaves the outcome to
-    the regression and the curves, if there are any."""
+    """Choose the columns of Table 1.
+
+    By arm it is a baseline table, which leaves the outcome to the regression and the curves, if
+    there are any."""
     settings = analysis.settings
     omitted = {settings.compare, settings.entry}
     if settings.compare:

@@ -1,4 +1,4 @@
-"""Chooses the arms that a study compares: the values of the column `statistics.compare`.
+"""Chooses which arms of the column `statistics.compare` a study can show.
 
 Arms are never merged. One that is too small to show (see `disclosure`) is withheld, and its rows
 are left out of *all* statistics: if any total had them, their figures would follow by subtraction.

@@ -1,18 +1,13 @@
-"""Makes the sites agree on the levels (the possible values) of each categorical column.
+"""Makes the sites agree on the levels of each categorical column.
 
 Counts can be added over sites only if level i means the same everywhere. The job lists some levels,
 but a site may have further values. It proposes such a value as a level if at least `min_records` of
 its patients have it, because a rare value could identify a patient. All values that no site
-proposes share the last level, OTHER. The levels keep the job's order, unless they are bands.
+proposes share the last level, OTHER. The levels keep the job's order, unless they are bands of a
+scale (`answer.bands`).
 
-An arm of the compared column may be small at every site, and large enough in all. Some site then
-has at least an equal share of `min_records`, so that share is enough to propose an arm.
-
-Each `yield` sends a vector and gets back its sum over all sites (see `computation`).
-
-`Rows` is this site's table, with a `Variable` for each column. A variable stores each row's index
-into its `levels`. Its `column` is the job's description, whose `values` are the levels that the job
-lists.
+An arm may be small at every site, and large enough in all. Some site then has at least an equal
+share of `min_records`, so that share is enough to propose an arm.
 """
 
 from __future__ import annotations
@@ -110,8 +105,7 @@ def _warn_of_merged_values(
 def _frequent_unlisted_values(
     rows: Rows, name: str, listed_count: int, min_records: int
 ) -> list[str]:
-    """Return this site's values of a column that the job does not list, and enough patients
-    have. The most frequent come first."""
+    """Return a column's unlisted values that enough patients have here, the most frequent first."""
     variable = rows.variables[name]
     levels = variable.levels  # the job's values come first, then this site's others
     # Count the patients at each level. The extra cell is for missing values.

@@ -4,9 +4,8 @@
         total = yield np.array([len(rows)])
         return int(total[0])
 
-Every site runs the same generator on its own records. It yields its *terms*, an int64 vector, and
-gets back their *total*: the exact elementwise sum over all sites. The daemons do the adding, with
-masks that hide each site's terms. One computation calls another with `yield from`.
+The daemons add the yielded vectors elementwise, with masks that hide each site's terms. One
+computation calls another with `yield from`.
 
 Rules for every computation:
 - equal records and totals give equal terms. After a crash, it runs again with the stored totals;
@@ -38,7 +37,7 @@ class Group:
 
     sites: tuple[str, ...]  # their names, in the same order everywhere
     own: int  # this site's index in `sites`
-    least_records: int  # this owner's minimum of patients behind a published figure
+    least_records: int  # this owner's threshold for small cells
     version: int = TOTALS_VERSION  # of the totals: the lowest that any of the sites knows
     # Whether a cell to which three sites contribute needs the minimum only in its total.
     trusts_masks: bool = False
@@ -68,7 +67,7 @@ def all_agree(condition: bool) -> Computation[bool]:
 
 
 def totals_of_counts(*arrays: Integers) -> Computation[list[Integers]]:
-    """Sum several integer arrays over the sites in one exchange. Each total keeps its shape."""
+    """Sum several integer arrays over the sites in one total. Each keeps its shape."""
     total = yield np.concatenate([array.ravel() for array in arrays])
     ends = np.cumsum([array.size for array in arrays])
     parts = np.split(total, ends[:-1])
@@ -100,8 +99,9 @@ def gather_texts(text: str, group: Group) -> Computation[list[str]]:
 
 
 def run_together(sites: Sequence[Computation[Result]]) -> list[Result]:
-    """Run all sites' generators in one process, for tests and benchmarks. Raises ValueError if they
-    do not keep in step."""
+    """Run all sites' generators in one process, for estimates, tests and benchmarks.
+
+    Raises ValueError if they do not end together."""
     total: Integers | None = None
     while True:
         terms = []

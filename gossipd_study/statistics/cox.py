@@ -1,16 +1,15 @@
 """Cox regression: one site's partial log likelihood and its derivatives, for `newton`.
 
-A row has the relative risk exp(x·β). Each event is compared with its *risk set*, the rows that were
-followed at least as long, and adds log(its row's risk / the sum of risks in the set) to the
-likelihood. Ties follow Efron's rule: in the risk set of the k-th of d simultaneous events (k from
-0), the d tied rows have the weight 1 − k/d.
+A row has the relative risk exp(x·β). Each event adds log(its row's risk / the sum of risks in its
+risk set) to the likelihood. Ties follow Efron's rule: in the risk set of the k-th of d simultaneous
+events (k from 0), the d tied rows have the weight 1 − k/d.
 
-With late entry, a row is in the risk sets only after its entry, up to and including its time.
+A row is in the risk sets up to and including its time and, with late entry, only after its entry.
 
 Each site is a stratum. Its rows are compared only with each other, so no time leaves it.
 
-Arrays have one entry per row, per event (a row that is not censored), or per distinct time. A
-`point` is β followed by an intercept, which Cox regression does not use.
+Arrays have one entry per row, per event, or per distinct time. A `point` is β followed by an
+intercept, which Cox regression does not use.
 """
 
 from __future__ import annotations
@@ -75,8 +74,9 @@ class Cox:
         return scores
 
     def _risk_sets(self, point: Floats) -> tuple[Floats, Floats, Floats]:
-        """Return the risks [rows], and each risk set's sum of risks [events] and risk-weighted mean
-        of x [events, terms]."""
+        """Return the risks [rows], and two figures of each event's risk set.
+
+        These are its sum of risks [events], and its risk-weighted mean of x [events, terms]."""
         predictor = self._x @ point[:-1]
         risks = np.exp(predictor - predictor.max(initial=0))  # shifted to avoid overflow
         set_risks = self._sum_over_risk_set(risks)
@@ -102,8 +102,7 @@ class Cox:
         return sums
 
     def _sum_while_at_risk(self, event_values: Floats) -> Floats:
-        """Sum, for each row, the values of the events whose risk sets have it: [events] →
-        [rows]."""
+        """Sum the values of the events at which each row is at risk: [events] → [rows]."""
         up_to_time = np.cumsum(self._sum_by_time(event_values))
         tie_correction = self._sum_by_time(self._efron_fraction * event_values)
         sums: Floats = up_to_time[self._row_time] - self._has_event * tie_correction[self._row_time]

@@ -1,13 +1,11 @@
 """Chooses the terms of a regression, and builds a site's design matrix from them.
 
 A numeric column gives one term. A categorical column gives an indicator term for each of its levels
-except the reference level. All sites need the same terms, so the choice rests on totals: each
-`yield` sends a vector and gets back its sum over all sites (see `computation`). A row is *complete*
-if it has a value in every column of the regression.
+except the reference level. All sites need the same terms, so the choice rests on totals.
 
 Numbers are centred and scaled, so that a column near a million loses no digits. The scale is that
-of all rows: sums over only the complete rows could be subtracted from those of Table 1 (the
-study's summary of each column), and would then reveal the few incomplete rows.
+of all rows: sums over only the complete rows could be subtracted from those of Table 1, and would
+then reveal the few incomplete rows.
 """
 
 from __future__ import annotations
@@ -138,8 +136,7 @@ def _indicator_terms(
 
 
 def matrix(rows: Rows, terms: Sequence[Regressor], *, has_intercept: bool) -> Floats:
-    """Build the design matrix [rows, terms], with a leading column of ones if it
-    `has_intercept`."""
+    """Build the design matrix [rows, terms]. If it `has_intercept`, a column of ones is first."""
     first_term = 1 if has_intercept else 0
     x = np.ones((len(rows), first_term + len(terms)), order="F")
     for index, term in enumerate(terms, first_term):

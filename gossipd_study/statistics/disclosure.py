@@ -1,12 +1,11 @@
 """Lets each site check its own part of a total before it is sent.
 
-A *cell* is a set of patients over which something is summed, such as those who died. Any site can
-subtract its own part from a total, and masks do not prevent that. So a cell is *exposed* if, for
-some site, the other sites together have at least one patient in it, but fewer than the limit. With
-the limit 10, the parts (40, 1), (40, 1, 0) and (40, 1, 1) are exposed; (40, 0), (40, 30, 1) and
-(6, 6, 6) are not.
+Any site can subtract its own part from a total, and masks do not prevent that. So a cell is exposed
+if, for some site, the other sites together have at least one patient in it, but fewer than the
+threshold. With the threshold 10, the parts (40, 1), (40, 1, 0) and (40, 1, 1) are exposed; (40, 0),
+(40, 30, 1) and (6, 6, 6) are not.
 
-The sites agree on this with totals of their own (see `computation`), which reveal little:
+The sites agree on this with further totals, which reveal little:
 - of two sites, each says only whether it objects to a *question*: a list of cells that are sent or
   withheld together;
 - more sites count, under masks, how many of them have few and how many have enough patients in each

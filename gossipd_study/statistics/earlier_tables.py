@@ -24,8 +24,9 @@ REASON = "it would differ by under {} records from that of an earlier run with o
 def safe_division(
     rows: Rows, by: str, group: Group, notes: list[Message]
 ) -> Computation[str | None]:
-    """Return `by` if Table 1 may be divided by that column, '' if not, and None if there may be no
-    table. Explains either limit in `notes`."""
+    """Return `by` if Table 1 may be divided by that column, and '' if not.
+
+    Returns None if there may be no table at all. Explains either limit in `notes`."""
     if not group.checks_parts or (yield from all_agree(not group.earlier_tables)):
         return by
     reason = REASON.format(group.least_records)

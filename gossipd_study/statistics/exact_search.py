@@ -1,8 +1,8 @@
 """Finds single numbers of the sites exactly, for a study whose threshold is 1.
 
 The bits of a float64, read as an integer *key*, can be made to rise with the number. The sites
-count their keys by the first four bits, then by the next four, and so on. Sixteen totals (see
-`computation`) so give any number in full, whatever its size.
+count their keys by the first four bits, then by the next four, and so on. So sixteen totals give
+any number in full, whatever its size.
 """
 
 from __future__ import annotations

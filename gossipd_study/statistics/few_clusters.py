@@ -49,7 +49,7 @@ def has_few_clusters(sample: Sample) -> bool:
 
 
 def widenings(sample: Sample) -> Computation[tuple[Widening, dict[str, Widening]]]:
-    """Return the widening of all other terms, and by name that of those which vary within ids."""
+    """Return the usual widening, and by name that of the terms which vary within ids."""
     if not has_few_clusters(sample) or not sample.group.checks_parts:  # 0.3.0 widens nothing
         return Widening(), {}
     rows = sample.complete  # also of idle sites, whose number and size must not follow

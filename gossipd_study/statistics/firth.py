@@ -1,8 +1,5 @@
 """Firth's correction, which keeps logistic estimates finite under separation.
 
-Separation means that some terms predict the outcome perfectly, so that the likelihood has no
-maximum.
-
 The correction adds half the log determinant of the information to the log likelihood (Heinze and
 Schemper, "A solution to the problem of separation in logistic regression", 2002). That is as if
 each row had both outcomes once more, with half its leverage as the weight. The leverages need all
@@ -24,9 +21,7 @@ def penalized(
 ) -> Computation[State | None]:
     """Evaluate the corrected likelihood of all sites at `point`, and solve for the Newton step.
 
-    `model` is this site's logistic likelihood. `point` is the shared coefficients, followed by this
-    site's intercept. The *information* is the negative Hessian, and the product of its *pivots* in
-    Gaussian elimination is its determinant.
+    `model` is this site's logistic likelihood, and `point` is as in `newton`.
 
     `min_pivots` is infinite for the columns that were dropped as dependent before. Returns None if
     the sums are not finite at this point, or if a further column has become dependent."""

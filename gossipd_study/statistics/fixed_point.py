@@ -26,7 +26,7 @@ def total_of_floats(terms: ArrayLike) -> Computation[Floats]:
 
 
 def totals_of_floats(*terms: ArrayLike) -> Computation[list[Floats]]:
-    """Sum several arrays over the sites in one exchange. Each total keeps its shape."""
+    """Sum several arrays over the sites in one total. Each keeps its shape."""
     arrays = [np.asarray(array, np.float64) for array in terms]
     total = yield from total_of_floats(np.concatenate([array.ravel() for array in arrays]))
     ends = np.cumsum([array.size for array in arrays])

@@ -1,7 +1,7 @@
 """Checks the column that says how long, or from when, each row of a regression is at risk.
 
-An *exposure* is a row's person-time or expected count, in a Poisson regression. An *entry* is the
-time after which a row is at risk, in Cox's. Rows without a usable one are left out and counted.
+In a Poisson regression that is the exposure: a row's person-time or expected count. In Cox's it is
+the time of entry. Rows without a usable value are left out and counted.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ With the canonical link, all three have the gradient Xᵀr and the information X
 r is its outcome minus its fitted mean, and its weight W is the variance at that mean. `newton` sums
 these over the sites, and maximises the likelihood.
 
-A `point` is the coefficients that all sites share, followed by this site's own intercept (0 if it
-has none). That intercept is eliminated from the equations by centring X on its weighted means.
+A `point` ends with this site's own intercept (0 if it has none). That intercept is eliminated from
+the equations by centring X on its weighted means.
 """
 
 from __future__ import annotations

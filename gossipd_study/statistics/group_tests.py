@@ -45,8 +45,7 @@ def compare_means(groups: Sequence[Moments]) -> Test:
 
 
 def compare_counts(counts: Integers) -> Test:
-    """Test a table [levels, groups] for independence: by χ², or Fisher's test if small and 2 ×
-    2."""
+    """Test a table [levels, groups] for independence: by χ², or Fisher's test if small and 2×2."""
     counts = counts[counts.any(1)][:, counts.any(0)]  # without empty levels and groups
     if min(counts.shape) < 2:
         return NO_TEST

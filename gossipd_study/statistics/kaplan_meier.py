@@ -1,8 +1,6 @@
 """Computes Kaplan-Meier survival curves over all sites.
 
-Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
-sites (see `computation`). The sites:
-
+The sites:
 - count their rows at each level of the grouping column. A level with enough patients gets a curve;
 - round times up to whole *steps*, and agree on a *grid*: the steps in which any site has an event,
   and a few evenly spaced times, the *ticks* (such as 0, 50, 100, … steps);
@@ -12,10 +10,8 @@ sites (see `computation`). The sites:
 
 With the threshold 1, times are not rounded: the grid has the time of each event.
 
-A row is *at risk* until its time. It is *censored* if its follow-up ends then without the event.
-
-`shown_curves` decides what the results show of them. The totals themselves cannot be made coarser,
-but the result withholds the sizes and numbers of events that are exposed (see `disclosure`).
+`shown_curves` decides what the results show of the curves. The totals themselves cannot be made
+coarser, but the result withholds the sizes and numbers of events that are exposed.
 """
 
 from __future__ import annotations

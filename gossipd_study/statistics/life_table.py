@@ -1,8 +1,7 @@
 """Life tables, and what follows from them: the Kaplan-Meier estimate and the log-rank test.
 
-A life table counts, at each of a rising series of times, the rows that are still followed ("at
-risk") and the events. Tables with the same times can be added over sites, which `kaplan_meier`
-does. This module has only the arithmetic.
+Tables with the same times can be added over sites, which `kaplan_meier` does. This module has only
+the arithmetic.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ TOLERANCE = 1e-12  # a product that should be 0.5 may be slightly more
 
 @dataclass(frozen=True, slots=True)
 class LifeTable:
-    """The counts behind one survival curve, both [times]."""
+    """The counts behind one survival curve at rising times, both [times]."""
 
     at_risk: Integers
     events: Integers

@@ -1,8 +1,7 @@
 """Maximises the sum of the sites' log likelihoods by Newton's method.
 
-In each step, every site computes the gradient and the information (the negative Hessian) of its own
-rows. These are summed over the sites in one total (see `computation`), and each site solves the
-same equations for the next step.
+In each step, every site computes the gradient and the information matrix of its own rows. These
+are summed in one total, and each site solves the same equations for the next step.
 
 The sites share the coefficients, and each may have an intercept of its own. As a column of the
 design, that intercept would put the site's sums into every total. So each site eliminates it from

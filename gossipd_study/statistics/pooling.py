@@ -1,11 +1,10 @@
 """Chooses the values of a column that are only counted together, as release 0.4.0 does.
 
-This holds beside a site of that release or of 0.3.0. Otherwise `suppression` decides.
+This holds beside 0.4.0 or 0.3.0. Otherwise `suppression` decides.
 
-A column's table has a *line* for each level and a last one for missing values, and counts them in
-one or more *strata* of rows, such as the outcomes. The size of each stratum is known, so a single
-withheld line would follow from the others. The exposed lines (see `disclosure`) therefore form a
-*pool*, which takes in the smallest other lines until it is not exposed itself.
+A column's lines are counted in one or more strata of rows, such as the outcomes. The size of each
+stratum is known, so a single withheld line would follow from the others. The exposed lines
+therefore form a pool, which takes in the smallest other lines until it is not exposed itself.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Fits a logistic, linear, Poisson or Cox regression over all sites, and reports its terms.
 
-Every site runs this on its own rows. Each `yield from` sums something over all sites (see
-`computation`), so all get the same estimates. The steps are:
-
+The steps are:
 - select the rows, terms and sites (`regression_checks`, `regression_sample`);
 - maximise the likelihood (`newton`). If a logistic estimate is infinite, fit again with Firth's
   correction (`firth`);
@@ -13,10 +11,6 @@ Every site runs this on its own rows. Each `yield from` sums something over all 
 A site shares an intercept (`small_sites`) or has its own ("site effects"); Cox regression has none.
 A `point` is the vector [shared intercept if any, the terms' coefficients, this site's own
 intercept].
-
-A *term* is one column of the design matrix. `Sample` holds this site's selected rows, and its `fit`
-is what the results say about the regression. A `State` is one iteration of Newton's method:
-`solution.x` is its next step, and `solution.kept` is false for constant or dependent columns.
 """
 
 from __future__ import annotations
@@ -163,8 +157,7 @@ def _estimate_terms(sample: Sample, outcome: Moments) -> Computation[list[Term]]
 
 
 def _build_model(sample: Sample, outcome: Moments) -> Computation[tuple[Likelihood, Floats]]:
-    """Return this site's likelihood, and a starting point at which only the intercepts are
-    fitted."""
+    """Return this site's likelihood, and a starting point that fits only the intercepts."""
     x = design.matrix(sample.rows, sample.terms, has_intercept=sample.has_shared_intercept)
     y = sample.y
     variables = sample.rows.variables
@@ -245,7 +238,7 @@ def _finite_estimates(
     intercepts = yield from _intercepts(sample, state, covariance)
     variances = covariance.coefficients.diagonal()
     if sample.fit.is_firth and sample.fit.errors != "model":
-        # Rows that the terms predict perfectly (separation) have hardly any residuals, so robust
+        # Rows that the terms predict perfectly have hardly any residuals, so robust
         # variances are far too small. Take the model-based ones where they are larger.
         model_covariance = uncertainty.by_model(state, 1.0)
         variances = np.maximum(variances, model_covariance.coefficients.diagonal())

@@ -1,7 +1,6 @@
 """Chooses the arms of a regression, describes the outcome in each, and compares their risks.
 
-The *arms* are the values of the job's compared column. Unlike other values, they never share a
-term: an arm that is too small is left out with its rows.
+Unlike other levels, arms never share a term: an arm that is too small is left out with its rows.
 """
 
 from __future__ import annotations

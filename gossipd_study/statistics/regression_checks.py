@@ -1,7 +1,7 @@
 """Checks each site's part in a regression, before any sum of it or of Table 1 is sent.
 
 A regression's totals have sums of every column over the complete rows, over those with the event,
-and over those at each level of a category. None of these cells may be exposed (see `disclosure`):
+and over those at each level of a category. None of these cells may be exposed:
 
 - an exposed level shares a term with other levels (see `suppression`), but an arm is left out;
 - a column that cannot be mended in this way is left out;

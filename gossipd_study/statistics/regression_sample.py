@@ -1,16 +1,11 @@
 """Decides which rows, terms and sites enter a regression, and whether it is safe to fit it.
 
-The regression uses the *complete* rows: those with a value in each of its columns. Fitting reveals
-sums over these rows to all sites. So it is refused, with NotEstimable, if these sums would be about
-too few patients, or would expose a site that must be protected. No note or refusal names a site
-because of its outcomes, except beside 0.3.0, whose totals have a flag for each site.
+Fitting reveals sums over the complete rows to all sites. So it is refused, with NotEstimable, if
+these sums would be about too few patients, or would expose a site that must be protected. All
+decisions rest on totals, so all sites decide alike.
 
-Every site runs this on its own rows. Each `yield` sends a vector and gets back its sum over all
-sites (see `computation`). All decisions rest on such totals, so all sites decide alike.
-
-A *term* is one column of the design matrix. With *site effects*, each site has its own intercept.
-`group` is the sites, and its `least_records` the minimum of patients behind a published figure. A
-`Message` and its `Remedy` are worded for the terminal, and with `page=` for the web page.
+No note or refusal names a site because of its outcomes, except beside 0.3.0, whose totals have a
+flag for each site.
 """
 
 from __future__ import annotations
@@ -184,8 +179,7 @@ class Sample:
         return replace(rows, variables=variables)
 
     def _keep_complete_rows(self, columns: list[str]) -> Computation[None]:
-        """Drop the rows with a missing value, and check that enough remain at all sites
-        together."""
+        """Drop the incomplete rows, and check that enough remain at all sites together."""
         is_incomplete = ~(self.rows.have_values(columns) & self._checked.is_eligible)
         has_negative_count = self.fit.kind == "poisson" and (self.y < 0).any()
         self.rows = self.rows.only(~is_incomplete)
@@ -206,8 +200,7 @@ class Sample:
             raise NotEstimable(Message("a count is negative", remedy))
 
     def _count_events(self) -> Computation[None]:
-        """Check that enough patients have the event, because the gradient has sums over just
-        them."""
+        """Check that enough patients have the event: the gradient has sums over only them."""
         has_event = (self.y > 0).astype(np.int64)
         row_counts, patients = yield from total_of_counts(self.rows.count_by_cell(has_event, 2))
         without_event, with_event = patients.tolist()
@@ -216,8 +209,8 @@ class Sample:
             verb = "have" if with_event < limit else "lack"
             problem = f"under {limit} complete records {verb} the event"
             raise NotEstimable(Message(problem, "it needs more"))
-        # Publish the number of events only if no small count follows from it. The study's summary
-        # (Table 1) has the events of all rows, so subtraction gives those of the incomplete rows.
+        # Publish the number of events only if no small count follows from it. Table 1 has the
+        # events of all rows, so subtraction gives those of the incomplete rows.
         would_expose_few = 0 < without_event < limit or 0 < self.fit.left_out < limit
         (is_rest_exposed,) = yield from exposed(
             [[self.rows.patients_among(self.y == 0)]], self.group

@@ -8,8 +8,8 @@ sites therefore add only:
 - how many rows are censored at the very times of the grid, for all curves together;
 - how many are followed beyond a few times in the one gap of the grid that has the median.
 
-The median is one row's time, so it is withheld if the censored patients are exposed (see
-`disclosure`). Neither total is sent then, and the life table gives a lower bound.
+The median is one row's time, so it is withheld if the censored patients are exposed. Neither total
+is sent then, and the life table gives a lower bound.
 """
 
 from __future__ import annotations
@@ -31,7 +31,9 @@ from gossipd_study.statistics.shown_curves import Grid
 def median_follow_up(
     censored_times: Floats, censored_patients: int, table: LifeTable, grid: Grid, group: Group
 ) -> Computation[FollowUp]:
-    """The first two arguments are of this site. `table` is that of all sites and curves."""
+    """Compute the median follow-up from this site's censored rows.
+
+    `table` is that of all sites and curves."""
     (is_exposed,) = yield from exposed([[censored_patients]], group)
     if is_exposed:
         return FollowUp(None, is_withheld=True, at_least=_lower_bound(table, grid, group))

@@ -2,9 +2,6 @@
 
 The site's columns are first matched to the job's names, values and units. Unlike the inputs for
 training, the values are float64, and are neither clipped nor filled in. Held-out rows are included.
-
-A categorical column has *levels*, its possible values, and stores each row's index into them. A
-patient can have several rows. Limits on small counts apply to patients, so both are counted.
 """
 
 from __future__ import annotations
@@ -55,7 +52,7 @@ class Variable:
         return np.nan_to_num(self.values, nan=len(self.levels)).astype(np.int64)
 
     def in_line_order(self) -> Variable:
-        """Order the levels by their numbers if they are bands, unless the job has chosen."""
+        """Order levels such as <50 and 50-64 by their numbers, unless the job has an order."""
         order = bands.line_order(self.levels, self.column.values)
         old_to_new = np.append(np.argsort(order), np.nan)
         levels = tuple(self.levels[index] for index in order)
@@ -134,11 +131,10 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
     `own` has the owner's settings for matching this table to the job."""
     analysis = Analysis.of(job)
     settings = job.statistics
-    # The version of the rules for reading data. From version WHOLE on, dropping cells or rows in a
-    # way that biases the results is an error, and not only a note.
+    # From version WHOLE on, dropping cells or rows in a way that biases the results is an error,
+    # and not only a note.
     preparation = job.data.preparation
     table = opened(path, own, preparation=preparation)
-    # `fit` matches the table's columns to the job's; it fits no model.
     matched = fit(table, analysis.columns, own, is_strict=preparation >= WHOLE)
     if matched.problems:
         raise does_not_fit(path, matched.problems, own)

@@ -82,7 +82,7 @@ def shown_curve(
     """Turn the life table of all sites into the curve that the results may show.
 
     `at_ticks` has the numbers at risk at the ticks. Beside 0.3.0 it can lack the last one."""
-    # The limit counts patients, and the table counts rows. Scale by the mean rows per patient.
+    # The threshold counts patients, and the table counts rows. Scale by the mean rows per patient.
     min_rows = math.ceil(min_records * level.rows / level.patients) if min_records > 1 else 1
 
     is_median_withheld = 0 < int(table.events.sum()) < min_rows

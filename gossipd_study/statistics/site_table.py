@@ -21,15 +21,14 @@ from learner.job.settings import Job
 
 @dataclass(frozen=True, slots=True)
 class SiteTable:
-    """`headings` has the table's heading of each column from which the job takes any value, by the
-    job's name. `patients` numbers each row's patient."""
+    """A site's table before and after its matching."""
 
     written: Table
     cells: Mapping[str, Cells]  # without the owner's codes for missing values
     fitted: Fit
     own: OwnTable
-    headings: Mapping[str, str]
-    patients: Numbers
+    headings: Mapping[str, str]  # of each column from which the job takes a value, by its name
+    patients: Numbers  # the number of each row's patient
 
     @classmethod
     def read(cls, job: Job, path: str, own: OwnTable) -> SiteTable:

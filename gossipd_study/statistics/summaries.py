@@ -1,8 +1,7 @@
 """Computes means, standard deviations and quartiles of numbers that are spread over several sites.
 
-The numbers stay at their sites, which exchange only sums and counts (see `computation`). A *sample*
-is one numeric column, or the part of it in one group of rows. All samples are handled at once, so
-that they share the exchanges.
+A *sample* is one numeric column, in all rows or in one group of Table 1. All samples are handled at
+once, so that they share their totals.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class Quartiles:
 def moments(samples: Sequence[Variable]) -> Computation[list[Moments]]:
     """Compute the moments of each sample over all sites.
 
-    The squares are summed around the mean, in a second exchange, so that no digits cancel."""
+    The squares are summed around the mean, in a second total, so that no digits cancel."""
     if not samples:
         return []
     # Totals are in fixed point, so divide by the rough scale that the job gives for each column.

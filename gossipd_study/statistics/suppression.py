@@ -1,19 +1,19 @@
 """Decides which counts of a column's table are withheld, and which of its lines are merged.
 
-The table has a *line* for each level and a last one for missing values. It counts them in all rows,
-and in *groups* of rows such as the arms, whose sizes are known.
+The table counts its lines in all rows, and in *groups* of rows such as the arms, whose sizes are
+known.
 
-The rule: no exposed count (see `disclosure`) is printed, or follows by subtraction from what is
-printed. A set of patients whose size is withheld is not divided further, because even an empty part
-would tell something about each of them. For the same reason, a column in which too few patients of
-some group have any value has no counts by group.
+The rule: no exposed count is printed, or follows by subtraction from what is printed. A set of
+patients whose size is withheld is not divided further, because even an empty part would tell
+something about each of them. For the same reason, a column in which too few patients of some group
+have any value has no counts by group.
 
 No more is withheld than this needs. The sites get there in two steps, for all rows and then for
 the groups:
 
 1. *Merge* each exposed line with others until their sum is not exposed. That sum is printed. A step
-   of a scale (see `bands`) takes in only its neighbours, so a column can have several such *pools*.
-   Other lines join a step only if they are not enough for each other.
+   of a scale (see `answer.bands`) takes in only the steps next to it, so a column can have several
+   pools. Other lines join a step only if they are not enough for each other.
 2. *Release* the cells of each pool one by one, as long as the rule holds.
 
 Sites of 0.3.0 and 0.4.0 know only the first step, with one pool a column (see `pooling`).
@@ -209,7 +209,7 @@ def _merge(tables: Sequence[_Table], group: Group) -> Computation[None]:
                 for (owner, pool, other), is_exposed in zip(trials, are_exposed, strict=True)
                 if owner is table
             ]
-            if results:  # take the first partner that is enough, or else the first
+            if results:  # take the first pool that is enough, or else the first
                 is_exposed, pool, other = min(results, key=lambda result: result[0])
                 table.merge(pool, other, is_exposed=is_exposed)
                 table.sizes[min(pool, other)] = max(1, table.sizes[min(pool, other)])

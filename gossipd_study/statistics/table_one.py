@@ -1,18 +1,13 @@
-"""Computes "Table 1" of a clinical paper: a description of each column over all sites.
+"""Computes Table 1: a description of each column over all sites.
 
 The table has a *group* for all rows, and then one for each outcome, or each arm. A categorical
 column gets the counts of its levels in each group, and a numeric one its mean, deviation and
 quartiles. A test says whether these groups differ.
 
-Every site runs this on its own rows, and each `yield from` sums something over all sites (see
-`computation`). A figure is withheld (None) if it is about fewer than `min_records` patients, or if
-such a figure would follow from it. So the counts come first, and the sites then sum only those
-numbers whose summary may be shown. Before each step they check their own parts (see `disclosure`),
-and make the table coarser where these are too small. `suppression` has the rule for counts.
-
-`Rows` is this site's table, with a `Variable` for each column. `variable.levels` are the values of
-a categorical column, and empty for a numeric one. `variable.column.levels` is something else: the
-few usual numbers, if any, that the job lists for a numeric column.
+A figure is withheld if it is about fewer than `min_records` patients, or if such a figure would
+follow from it. So the counts come first, and the sites then sum only those numbers whose summary
+may be shown. Before each step they check their own parts (see `disclosure`), and make the table
+coarser where these are too small. `suppression` has the rule for counts.
 """
 
 from __future__ import annotations
@@ -77,8 +72,8 @@ def table_one(
 ) -> Computation[TableOne]:
     """Describe the columns `names`, divided `by` another unless that is ''.
 
-    Omissions are explained in `notes`.
-    `is_grouped` says that some patients have several rows, which rules out the tests."""
+    Omissions are explained in `notes`. `is_grouped` says that some patients have several rows,
+    which rules out the tests."""
     min_records = sites.least_records
     group_names, group_sizes, groups = yield from _split(rows, by, sites, notes)
     counts = yield from _count_levels(groups, names, sites)
@@ -157,8 +152,9 @@ def _split(
 def for_counting(variable: Variable) -> Variable:
     """Give a column the levels by which it is counted.
 
-    If the job lists only one or two usual numbers for a numeric column, such as 0 and 1, these
-    become levels. All other numbers share the last level, OTHER."""
+    The job may list a few usual numbers for a numeric column, in `column.levels`. If these are only
+    one or two, such as 0 and 1, they become levels. All other numbers share the last level, OTHER.
+    """
     usual_numbers = variable.column.levels
     if len(usual_numbers) > 2:  # count all numbers as OTHER
         variable = replace(variable, column=replace(variable.column, levels=()))
@@ -287,8 +283,7 @@ def _summarize(
     sites: Group,
     notes: list[Message],
 ) -> Computation[dict[str, Summaries]]:
-    """Compute the moments and quartiles of the numeric columns, in the groups that may show
-    them."""
+    """Compute the numeric columns' moments and quartiles, in the groups that may show them."""
     needed = 1 if sites.is_exact else max(2, sites.least_records)
     samples = {}  # by column and group
     for name, counts in numeric.items():

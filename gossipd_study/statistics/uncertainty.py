@@ -9,11 +9,9 @@ variance
 
 This needs the other site's means. Only one site, the reference, reveals them. Each other site then
 computes its own effect, and reveals only that and its variance. To reveal values, a site puts them
-into a sum over all sites (see `computation`) to which the others add zeros.
+into a total to which the others add zeros.
 
-`State` is the last iteration of Newton's method. Its `point` is β followed by this site's
-intercept, `own` has this site's derivatives, and `solution.inverse` is the inverse of all sites'
-information matrix (the negative Hessian).
+`state` is always the last iteration of Newton's method.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@ Each answer is then compared with the one for a threshold of 1. So this module k
 withholding, and follows every change of them.
 
 Rules kept here:
-- equal tables and plans give equal estimates: all draws are seeded, and no clock limits the work;
+- equal tables and jobs give equal estimates: all draws are seeded, and no clock limits the work;
 - the estimate is for the founder alone, and nothing of it gets into the job.
 """
 

@@ -1,10 +1,10 @@
 """Make stand-ins for the tables of a study's sites from the founder's rows.
 
 The first site is the founder. Each other site gets the founder's patients, drawn with replacement
-(a Poisson bootstrap), at the size that the plan expects.
+(a Poisson bootstrap), at the size that the founder expects.
 
 Large sites are thinned, so that an estimate takes seconds. What is withheld depends on the small
-*cells*: the patients with one value of a column in one group of Table 1. So a patient in a small
+cells: the patients with one value of a column in one group of Table 1. So a patient in a small
 cell is drawn as often as without thinning, and a large cell stays far above the threshold.
 """
 
@@ -25,8 +25,10 @@ MAX_ROWS_OF_PATIENT = 20  # in a thinned site; thresholds count patients, so mor
 
 
 class StandIns:
-    """Draws sites from the founder's `rows`. Table 1 is divided `by` a column, and the regression
-    needs the `terms`. `threshold` is the highest that will be tried."""
+    """Draws sites from the founder's `rows`.
+
+    Table 1 is divided `by` a column, and the regression needs the `terms`. `threshold` is the
+    highest that will be tried."""
 
     def __init__(self, rows: Rows, *, by: str, terms: Sequence[str], threshold: int) -> None:
         if rows.ids is not None:

@@ -1,19 +1,10 @@
-"""Collects the predictions ("answers") of several models for records that they have not seen.
-
-A study's evaluation compares these models on each site's records:
-- JOINT is trained by all sites together;
-- CONSTANT ignores the inputs, and gives all records of a site the same prediction;
-- ALONE is trained on this site's records only;
-- NEW_SITE is trained by all sites except this one.
+"""Collects the predictions ("answers") of the compared models for records that they have not seen.
 
 With cross-validation, the models are trained anew for each fold. Otherwise they predict the site's
-held-out records. Each `yield` sums a vector over all sites
-(`gossipd_study.statistics.computation`). In shapes, n is the number of records and k that of a
-model's outputs.
+held-out records. In shapes, n is the number of records and k that of a model's outputs.
 
 Rules kept here:
-- records that belong together, such as those of one patient, are a group, and stay in one fold.
-  (The class `Group` is something else: the sites that compute together);
+- a group of records stays in one fold;
 - folds are not stratified. Otherwise a site's intercept would know the outcomes of the fold that it
   predicts, and with many small sites even random outcomes would look predictable;
 - for ALONE, a site tries several L2 penalties, and picks the one with the lowest loss on records
@@ -77,8 +68,7 @@ class Answers:
 
 
 def answers_of(job: Job, data: Dataset, model: nn.Module, group: Group) -> Computation[Answers]:
-    """Predict by cross-validation if that is wanted and possible, or else with the final
-    `model`."""
+    """Predict by cross-validation if that is wanted and possible, else with the final `model`."""
     weight_count = sum(weight.numel() for weight in model.parameters())
     trainings = yield from trainings_for(job, data, weight_count, group)
     if trainings.together is not None:  # the job with which the sites train the folds
@@ -281,7 +271,7 @@ def _predict_held_out_alone(job: Job, data: Dataset, trainings: Trainings) -> Te
 def _train_candidates(
     trainings: Trainings, data: Dataset, training_sets: list[Tensor]
 ) -> list[Models]:
-    """Train alone with each of the plan's penalties, and drop those that diverge."""
+    """Train a model for each job in `trainings.alone`, and drop those that diverge."""
     candidates = [trained_alone(job, data, training_sets) for job in trainings.alone]
     return [candidate for candidate in candidates if candidate is not None]
 

@@ -6,10 +6,7 @@ sites count their records into common bins, and records in one bin count as tied
 Fixed bins fail for a rare outcome or a narrow range of scores. So the bins begin wide. After each
 pass, the sites split the bins whose inner order still matters, until no such order could change
 either metric by TOLERANCE. Scores are mapped to integer *keys*, so that the edges are equal on all
-machines.
-
-A *question* is one yes/no prediction, such as "is this record of class 3?", and an *event* is a
-record whose true answer is yes. Each question has its own bins.
+machines. Each question has its own bins.
 """
 
 from __future__ import annotations
@@ -106,7 +103,7 @@ def calibration_bins(scores: Floats) -> Computation[Bins]:
 
 
 def _refine(scores: Floats, is_event: Mask, rule: SplitRule) -> Computation[list[Bins]]:
-    """Count and split in turns, until the `rule` wants no further split or a limit is reached."""
+    """Count and split repeatedly, until the `rule` wants no further split or a limit is reached."""
     keys = _ordered_keys(scores)
     width = (1 << 32) // FIRST_BINS
     first_edges = _Edges(np.arange(-(1 << 31), 1 << 31, width), np.full(FIRST_BINS, width))

@@ -1,20 +1,17 @@
 """Turns each site's predictions into a study's evaluation, and decides which figures it may show.
 
-A *figure* is a metric's value with its confidence interval. There are two kinds. Figures *within
-sites* compare a record only with others of its site; each model of `answers` gets them. *Pooled*
-figures, such as the AUROC of all records together, exist only for the joint model. A *group* of
-records is those of one patient; the class `Group` is the sites that compute together. The *joint*
-model is the one that all sites have trained together.
+There are two kinds of figures. Those *within sites* compare a record only with others of its site,
+and each model gets them. *Pooled* figures, such as the AUROC of all records together, exist only
+for the joint model.
 
 Rules kept here:
-- the result follows only from sums over the sites (`gossipd_study.statistics.computation`), so it
-  is the same at every site;
+- the result follows only from totals, so it is the same at every site;
 - a metric that too few sites contribute to is dropped before it is summed, because the sum would
   reveal their own figures;
-- each site's owner sets the minimum of groups behind a figure. A figure that misses the highest of
-  these limits is withheld;
-- so is a figure that misses it once a site subtracts its own part (`statistics.disclosure`). If
-  that is so only for a class, the main metric and the loss remain, which count no outcomes.
+- a figure is withheld if it rests on fewer groups of records than the highest threshold of all
+  owners;
+- so is a figure that misses that threshold once a site subtracts its own part. If that is so only
+  for a class, the main metric and the loss remain, which count no outcomes.
 """
 
 from __future__ import annotations
@@ -168,7 +165,7 @@ def _check_parts(
 def _count_cohort(
     answers: Answers, scoring: Scoring, group: Group, *, counts_classes: bool
 ) -> Computation[Cohort]:
-    """Count the records of all sites, and learn the owners' limits and which models have failed."""
+    """Count the records of all sites, and learn the thresholds and which models have failed."""
     own_group_count = int(answers.groups.max()) + 1
     own_failures = []
     has_negative_loss = False  # possible with densities, and with Cox's loss if times are tied
@@ -228,8 +225,7 @@ def _ratios_within_site(answers: Answers, scoring: Scoring, cohort: Cohort) -> d
 def _drop_if_few_sites(
     ratios: Mapping[Key, Ratio], min_sites: int
 ) -> Computation[dict[Key, Ratio]]:
-    """Drop the metrics, or single labels of a metric, to which under `min_sites` sites
-    contribute."""
+    """Drop the metrics, or single labels of one, to which fewer than `min_sites` contribute."""
     contributes = [ratio.denominator.any(1) for ratio in ratios.values()]
     site_counts = yield from totals_of_floats(*contributes)
     kept = {}

@@ -1,16 +1,12 @@
 """Computes each metric of an evaluation over all sites, with its 95 % confidence interval.
 
 A metric is a ratio of two sums over records (`ratios`). The sites first add up these sums, which
-gives its value. Each site then computes every record's *influence*: how far that record moves the
-value. The influences within a *group* (the records of one patient) are added, because only groups
-are independent. The sites finally add up their squares, cubes and fourth powers, from which
-`gossipd.tasks.intervals` builds an interval that allows for skew and heavy tails.
+gives its value. Each site then computes every record's influence on the value. The influences
+within a group of records are added, because only groups are independent. The sites finally add up
+their squares, cubes and fourth powers, from which `gossipd.tasks.intervals` builds an interval that
+allows for skew and heavy tails.
 
 The difference between two models is handled alike, with the differences of the influences.
-
-A `Figure` is a value with its interval, or without one if that would be unreliable. The JOINT model
-is trained by all sites, ALONE by each site for itself, and CONSTANT ignores its inputs. `Bounds`
-are a metric's range: SHARE is 0 to 1, and ANY is unbounded.
 """
 
 from __future__ import annotations
@@ -64,7 +60,7 @@ class Cohort:
     # The number of groups in each class. A time to an event has one entry, the groups with the
     # event. Other tasks without classes have none.
     class_sizes: tuple[int, ...]
-    min_groups: int  # needed to publish a figure: the strictest owner's minimum
+    min_groups: int  # needed to publish a figure: the highest threshold of all owners
     failed_models: tuple[str, ...]  # they have no usable outputs at some site
     loss_bounds: Bounds
 

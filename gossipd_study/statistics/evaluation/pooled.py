@@ -1,10 +1,8 @@
 """Evaluates the joint model as if the records of all sites were pooled in one table.
 
 This gives the metrics that compare records across sites (AUROC, average precision, R²), those of
-yes/no decisions, the ROC curve and the calibration plot. The records stay at their sites: each
-`yield from` only sums something over all sites (`gossipd_study.statistics.computation`), such as a
-histogram of the scores (`bins`). A metric is returned as a `Ratio`: the numerators and denominators
-of this site's records, which the caller sums over the sites.
+yes/no decisions, the ROC curve and the calibration plot. Records are ranked by a histogram of their
+scores (`bins`). A metric is returned as this site's `Ratio`, which the caller sums over the sites.
 """
 
 from __future__ import annotations
@@ -99,9 +97,8 @@ def _evaluate_probabilities(
 ) -> Computation[Pooled]:
     """Evaluate a classifier.
 
-    The arrays of `risks` are [questions, records], with one yes/no question for each class or
-    label. Two classes are a single question. `has_classes` is false for a multi-label task, and
-    `risks.are_classes` is true only with more than two classes."""
+    The arrays of `risks` are [questions, records]. `has_classes` is false for a multi-label task,
+    and `risks.are_classes` is true only with more than two classes."""
     histograms = yield from ranking_bins(risks.scores, risks.truth)
     ratios = ranking_metrics(histograms, risks.truth)
     ratios |= decision_metrics(risks, has_classes=has_classes)
@@ -139,8 +136,7 @@ def _calibration_error(probabilities: Array, truth: Array) -> Computation[float]
 def _calibration(
     bins: Bins, predicted: Array, observed: Array, min_predictions: int
 ) -> Computation[tuple[Calibrated, ...]]:
-    """Compute the points of a calibration plot: the means of similar predictions and their
-    outcomes."""
+    """Compute a calibration plot's points: the means of similar predictions and their outcomes."""
     point_of_bin = bins.merge_into_points(CALIBRATION_POINTS, min_predictions)
     point_of_record = point_of_bin[bins.of_record]
     point_count = point_of_bin[-1] + 1

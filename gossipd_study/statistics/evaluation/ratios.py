@@ -5,13 +5,8 @@ Sensitivity, for example, is Σ (is an event and is predicted as one) / Σ (is a
 are known, a site can also compute each record's *influence*: how far it moves the ratio. The
 influences give the variance (the delta method; for the AUROC it is DeLong's).
 
-Most arrays are [questions, records]. A *question* is one yes/no prediction, such as "is it of class
-3?", or one predicted number. A metric is the mean over its questions (a macro average). The
-definitions are those of `gossipd.tasks.metrics`.
-
-`Risks` holds a classifier's scores, probabilities, decisions (`said`) and true answers in that
-shape. Its questions `are_classes` if there are more than two classes, of which exactly one is true.
-Two classes are a single question, and a multi-label task has one for each *label*.
+Most arrays are [questions, records], also those of `Risks`. A metric is the mean over its questions
+(a macro average). The definitions are those of `gossipd.tasks.metrics`.
 """
 
 from __future__ import annotations
@@ -63,7 +58,7 @@ class Ratio:
         inverse = np.divide(1, denominators, out=np.zeros_like(denominators), where=is_defined)
         values = numerators * inverse
         by_question = (self.numerator + self.indirect - values * self.denominator) * inverse
-        factor = 2 if self.of_pairs else 1  # a record's pairs are in its partners' terms too
+        factor = 2 if self.of_pairs else 1  # each pair is also in the terms of its other record
         influences: Floats = by_question.sum(0) * factor / np.count_nonzero(is_defined)
         return influences
 
@@ -162,7 +157,6 @@ def _count_pairs(bins: Bins, is_event: Array) -> Floats:
 
     A pair is an event and a non-event. It is concordant if the event has the higher score, and
     counts half if both are in one bin."""
-    # `bins.others` counts the non-events in each bin, and `bins.of_record` is each record's bin.
     others_below = (bins.others.cumsum() - bins.others / 2)[bins.of_record]
     events_above = (cumsum_from_top(bins.events) - bins.events / 2)[bins.of_record]
     concordant = np.where(is_event, others_below, events_above)
@@ -203,8 +197,7 @@ def _pairs_within_folds(
 
 
 def _auroc_pairs(risks: Risks, indices: Array) -> Floats:
-    """Count the pairs among some records of this site exactly, with a bin for each distinct
-    score."""
+    """Count the pairs among some of this site's records exactly, with a bin for each score."""
     by_question = []
     for scores, is_event in zip(risks.scores[:, indices], risks.truth[:, indices], strict=True):
         _, ranks = np.unique(scores, return_inverse=True)

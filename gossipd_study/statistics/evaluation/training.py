@@ -3,8 +3,7 @@
 Cross-validation needs several copies of the job's model, each trained on other records. They are
 trained at once with the batched trainers that also simulate many peers on one machine: a trainer
 holds one or more models as the rows of a matrix. In a joint round, every site takes its local
-steps, and each model then becomes the weighted mean over the sites. That mean is one total: a
-`yield` sums a vector over all sites (`gossipd_study.statistics.computation`).
+steps, and each model then becomes the weighted mean over the sites, in one total.
 
 Rules kept here:
 - no two totals may differ by just the terms of one site, which would reveal them. So a model that

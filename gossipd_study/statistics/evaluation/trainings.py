@@ -1,20 +1,16 @@
-"""Plans which extra models the sites train to evaluate a study, and in how many rounds.
+"""Decides which extra models the sites train to evaluate a study, and in how many rounds.
 
 A full evaluation trains the job's model again: jointly for each fold of a cross-validation, jointly
-without each site in turn, and at each site alone. The plan describes each training as a changed
-copy of the job. A site can veto what it cannot afford: each `yield` sums a vector over all sites
-(`gossipd_study.statistics.computation`), so all sites learn of every veto.
-
-In a *round*, each site takes some optimizer steps, and the sites then average their models. A
-`Length` is a round's steps and batch size. A *penalty* is the strength of L2 regularisation.
+once without each site, and at each site alone. Each training is described as a changed copy of the
+job. A site can veto what it cannot afford, and a total tells all sites of every veto.
 
 Costs are counted, not timed, so that a site that starts again after a crash decides the same. To
-save costs, the plan first puts the same steps into fewer, longer rounds. Then it drops the models
+save costs, the sites first put the same steps into fewer, longer rounds. Then they drop the models
 that leave out a site, then cross-validation, and last the models of each site alone.
 
 A fold's model never gets fewer steps than the job's final model, and fewer rounds only if it must.
-A neural network can begin to overfit late, even with a penalty, so a shorter training could report
-a far better loss than the final model has.
+A neural network can begin to overfit late, even with an L2 penalty, so a shorter training could
+report a far better loss than the final model has.
 """
 
 from __future__ import annotations
@@ -72,7 +68,7 @@ class _Vetoes(NamedTuple):
 
 
 def trainings_for(job: Job, data: Dataset, weights: int, group: Group) -> Computation[Trainings]:
-    """Agree on a plan with the other sites of `group`. Only `Trainings.alone` differs between them.
+    """Agree on the trainings with the other sites. Only `Trainings.alone` differs between them.
 
     `weights` is the number of the model's parameters."""
     sites = len(group.sites)
@@ -144,7 +140,7 @@ def _own_vetoes(
         reveals_update = bool(why_repeated(job, records=records, drawn=records_per_round))
     has_flat_inputs = len(data.input_shape) == 1
     return _Vetoes(
-        # A pretrained model (a "base") is suitable only if it is not fine-tuned.
+        # A base is suitable only if it is not fine-tuned.
         unsuitable_model=not has_flat_inputs or job.model.tunes_base or job.model.freezes,
         # Even without folds, a variant is trained twice: to choose the penalty, and to predict.
         alone_too_costly=exceeds_memory or 2 * work_alone > MAX_WORK,

@@ -55,7 +55,7 @@ def column_pairs(
     is_linked: Mask,
     min_records: int,
 ) -> Iterator[ColumnPair]:
-    """Pair the columns of a joint table (`record_links`), whose rows in both are `is_linked`."""
+    """Pair the columns of the joint table. `is_linked` marks the rows that both tables have."""
     for is_counted, pairs_of in ((False, _summed_pairs), (True, _counted_pairs)):
         now = [column for column in columns if column.is_counted == is_counted]
         before = {old.heading: old for old in earlier_columns if old.is_counted == is_counted}

@@ -1,8 +1,5 @@
 """List the totals that a job can ask of a site, by the records behind them.
 
-A total sums one column over one *subset* of the records, such as the weights of those who died. Of
-a *counted* column, each value has a total of its own. So has the size of each subset.
-
 The list is made before anything is sent. What is then withheld depends on the other sites too, so
 the list has every subset that the run may use. A new total in `statistics.analysis` needs its entry
 here.
@@ -37,17 +34,14 @@ MAX_QUOTED = 60  # characters of a name in a label
 
 @dataclass(frozen=True, slots=True)
 class CodedColumn:
-    """A column's cells as short hashes, with 0 where a row adds nothing to its totals.
+    """A column's cells as short hashes, with 0 where a row adds nothing to its totals."""
 
-    `name` is the job's. `heading` is the table's, and so the same in all jobs. It `is_term` if
-    a regression uses it, also as its outcome. `values` names the codes of a counted column; it is
-    not stored."""
-
-    name: str
-    heading: str
+    name: str  # in the job
+    heading: str  # the same in all jobs
     is_counted: bool
-    is_term: bool
+    is_term: bool  # whether a regression uses it, also as its outcome
     codes: Codes
+    # The names of a counted column's codes. They are not stored.
     values: Mapping[int, str] = field(default_factory=dict)
 
 

@@ -51,18 +51,16 @@ CHANGED_MEANWHILE = Message("the table has changed while it was read", "start th
 
 @dataclass(frozen=True, slots=True)
 class RecordHashes:
-    """For each row its hash, its patient's number, its class of the outcome (0 if statistics are
-    not divided by it), and why it may be `left_out`. `headings` are the columns in a row's hash, in
-    lower case, and `outcome` is one of them. `subsets` is empty in the format WITHOUT_TOTALS."""
+    """The hashes of a site's records, and the totals in which each record is."""
 
-    rows: Digests
-    patients: Numbers
-    outcomes: Numbers
-    left_out: Flags
-    headings: tuple[str, ...] = ()
-    outcome: str = ""
+    rows: Digests  # each row's hash
+    patients: Numbers  # the number of each row's patient
+    outcomes: Numbers  # each row's class of the outcome; 0 if statistics are not divided by it
+    left_out: Flags  # why each row may be left out
+    headings: tuple[str, ...] = ()  # of the columns in a row's hash, in lower case
+    outcome: str = ""  # one of these headings
     columns: Sequence[CodedColumn] = ()
-    subsets: Sequence[Subset] = ()
+    subsets: Sequence[Subset] = ()  # empty in the format WITHOUT_TOTALS
 
     def to_files(self) -> tuple[bytes, bytes]:
         """Encode the hashes as two .npz files: that of the rows, and that of the cells."""
@@ -90,8 +88,9 @@ class RecordHashes:
 
     @classmethod
     def from_files(cls, of_rows: bytes, of_cells: bytes) -> RecordHashes | None:
-        """Decode `to_files`; None if they are damaged, or of a later format. Without the second
-        file, there are no columns."""
+        """Decode the files of `to_files`; None if they are damaged, or of a later format.
+
+        Without the second file, there are no columns."""
         try:
             file = _unpacked(of_rows)
             if file["format"] not in (WITHOUT_TOTALS, FORMAT):
@@ -113,7 +112,7 @@ class RecordHashes:
 
     @property
     def digest(self) -> str:
-        """Names the records and their totals, whatever the order of the rows."""
+        """The digest of the records and their totals, whatever the order of the rows."""
         rows = self.rows
         for column in self.columns:
             rows = digests.mixed(rows + column.codes)

@@ -34,11 +34,10 @@ CellPair = tuple[Cells, Cells]  # of one column: today's rows, and the earlier o
 
 
 class Links:
-    """Puts today's rows and the earlier ones into one table: today's, then those that are gone.
+    """Puts today's rows and the earlier ones into the joint table, to which its masks refer.
 
-    Its masks are of that joint table. A row `is_unchanged` if it is equal in all common columns,
-    and `is_recognised` if chance is no likely cause of its link. `shares_columns` is false if only
-    the outcomes could be compared."""
+    A row `is_unchanged` if it is equal in all common columns, and `is_recognised` if chance is no
+    likely cause of its link. `shares_columns` is false if only the outcomes could be compared."""
 
     def __init__(
         self, now: RecordHashes, before: RecordHashes, hashes: Digests | None, min_records: int
@@ -195,8 +194,9 @@ def _common_columns(now: RecordHashes, before: RecordHashes) -> Iterator[CellPai
 def _replaced_columns(
     now: RecordHashes, before: RecordHashes, common: CellPair, min_records: int
 ) -> list[CellPair]:
-    """Return the pairs of a new and a vanished column in which all but a few rows could agree,
-    besides in their `common` keys. The least exact pair is the first."""
+    """Return the pairs of a new and a vanished column in which all but a few rows could agree.
+
+    The rows must agree in their `common` keys too. The least exact pair is the first."""
     linkable = _count_common(*common)
     growth = abs(len(now.rows) - len(before.rows))
     replaced = []
