@@ -1,6 +1,6 @@
-"""Recognises a category whose values are steps of a *scale*, and orders them. No numpy.
+"""Recognises a category whose values are the steps of a scale, and orders them.
 
-A step shares a line only with its neighbours. There are two kinds of scale:
+In Table 1, a step shares a line only with the steps next to it. There are two kinds of scale:
 - the job's list, if that is *chosen*: drafts sort values as texts, so any other order is the
   founder's. It always wins;
 - *bands* of a number, such as <50, 50-64 and 65+, and grades, such as II or mild.
@@ -119,8 +119,9 @@ def is_further_band(listed: Sequence[str], value: str) -> bool:
 
 
 def continues_scale(listed: Sequence[str], value: str) -> bool:
-    """Return whether a value is a band that adjoins a listed one, overlaps none, and has no word
-    of its own. Its name then says nothing but the scale."""
+    """Return whether a value's name says nothing but the scale.
+
+    That is so for a band that adjoins a listed one, overlaps none, and has no word of its own."""
     if not is_further_band(listed, value):
         return False
     bands = _bands([*listed, value])

@@ -1,7 +1,4 @@
-"""Table 1 and the survival curves of a study's answer, as plain data.
-
-All sites have the same. None stands for a figure that is withheld or does not exist.
-"""
+"""Table 1 and the survival curves of a study's answer, as plain data."""
 
 from __future__ import annotations
 
@@ -21,7 +18,7 @@ SINCE_0_5 = {"since": MINIMAL_WITHHOLDING}  # marks a field for `stored.as_json`
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """Of the numbers in a column. Dates count in days from 2000."""
+    """The mean and the spread of a column's numbers. Dates count in days from 2000."""
 
     mean: float
     deviation: float
@@ -67,23 +64,20 @@ class Described:
 
 @dataclass(frozen=True, slots=True)
 class TableOne:
-    """The first of the `groups` is all rows; the others are the values of the column `outcome`.
+    """Table 1, with the size of each group in `records`."""
 
-    In a study that compares arms, that is the compared column."""
-
-    outcome: str
-    groups: list[str]
+    outcome: str  # the column that forms the groups; the compared one, if the study has arms
+    groups: list[str]  # first all rows, then the values of that column
     records: list[int]
     columns: list[Described]
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """The share without the event after `time`, with its 95 % interval. The rows `at_risk` are
-    those followed until `time` or longer."""
+    """The share without the event after `time`, with its 95 % interval."""
 
     time: float
-    at_risk: int | None
+    at_risk: int | None  # the rows that were followed until `time` or longer
     survival: float | None = None
     low: float | None = None
     high: float | None = None
@@ -125,17 +119,17 @@ class FollowUp:
 
 @dataclass(frozen=True, slots=True)
 class Curves:
-    """Of the column `time`, `by` the values of another; rows without one are `left_out`."""
+    """A study's survival curves, with their tests."""
 
-    time: str
+    time: str  # the column with the times
     time_step: float
-    by: str
-    left_out: int | None
+    by: str  # the column that has a curve for each value
+    left_out: int | None  # the rows without a value in that column
     curves: list[Curve]
     log_rank: LogRank | None = None
     log_rank_within_sites: LogRank | None = None
     is_coarsened: bool = True  # otherwise the curves have a point at each of their steps
-    # Whether rounding up to `time_step` has changed a time. Beside 0.3.0 that is not known.
+    # Whether rounding up to `time_step` has changed a time. None if a site ran 0.3.0.
     has_rounded_times: bool | None = None
     time_unit: str = field(default="", metadata=SINCE_0_5)
     event: str = field(default="", metadata=SINCE_0_5)  # such as "status=dead"

@@ -1,4 +1,4 @@
-"""Rounds figures for print, alike in the headline and in the tables. No numpy."""
+"""Rounds figures for print, in the same way for the headline and for the tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Words a regression's effects for the headline: their size, direction and interval. No numpy.
+"""Words a regression's effects for the headline: their size, direction and interval.
 
 An `answer` is the JSON of a study's answer with a fitted regression, perhaps stored by 0.3.0. A
 direction is claimed only where the interval shows one.

@@ -1,7 +1,7 @@
-"""Words the doubt about a regression that seems to need an exposure or a time of entry. No numpy.
+"""Words the warning for a regression that seems to need an exposure or a time of entry.
 
 `init` asks the founder, but a job can be written by hand or by an earlier release. So the answer
-has the doubt too, and so has a stored one of 0.3.0 when it is shown.
+has the warning too, and so has a stored one of 0.3.0 when it is shown.
 """
 
 from __future__ import annotations

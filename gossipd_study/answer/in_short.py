@@ -1,7 +1,7 @@
 """A run's question, and its answer in at most three sentences and five figures.
 
 The status, the page and the report all begin with these words. They have no commands, and claim a
-difference only where its interval shows one. No numpy.
+difference only where its interval shows one.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class KeyFigure:
 
 @dataclass(frozen=True, slots=True)
 class InShort:
-    """Without `sentences`, there is no answer."""
+    """An answer in brief. Without `sentences`, there is no answer."""
 
     sentences: list[str] = field(default_factory=list)
     figures: list[KeyFigure] = field(default_factory=list)
@@ -81,7 +81,7 @@ class InShort:
 
 
 def question(job: Json) -> str:
-    """What a job asks. It is given as a table, perhaps by an earlier release."""
+    """Word what a job asks. The job is given as JSON, perhaps of an earlier release."""
     data = job.get("data", {})
     statistics = job.get("statistics", {})
     outcome = outcome_of(data.get("columns", {}))
@@ -98,13 +98,13 @@ def question(job: Json) -> str:
 
 
 def standing(evaluation: StudyEvaluation) -> str:
-    """Of the joint model against the constant answer; '' if they were not compared."""
+    """Say how the joint model stands against the constant answer; '' if they were not compared."""
     side = _side(evaluation, CONSTANT)
     return "" if side is None else STANDINGS[side]
 
 
 def on_within(evaluation: Json) -> str:
-    """What the figure within sites means, if `of_study` shows one."""
+    """Explain the figure within sites, if `of_study` shows one."""
     main = evaluation.get("main")
     within = evaluation.get("within_sites", {}).get(JOINT, ())
     return WITHIN if main in KNOWING_SITE and main in within else ""
@@ -184,7 +184,7 @@ def _of_evaluation(evaluation: StudyEvaluation, sites: int) -> InShort:
 
 
 def of_one_site(last: Json, stands: str, interval: Json | None = None) -> InShort:
-    """From `last` and `standing` of train.status, for a run without a study's evaluation."""
+    """Summarise a run without a study's evaluation, from `last` and `standing` of train.status."""
     main = last.get("main", "")
     unit = last.get("unit") or ""
     ends = interval or {}

@@ -1,8 +1,4 @@
-"""Words the median survival and the median follow-up of a study's curves. No numpy.
-
-These are different figures. The first is the time by which half have had the event. The second is
-how long half would have been followed if none had had it.
-"""
+"""Words the median survival and the median follow-up of a study's curves."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people call a model's outcome, a risk and a span of time. No numpy."""
+"""What people call a model's outcome, a risk and a span of time."""
 
 from __future__ import annotations
 

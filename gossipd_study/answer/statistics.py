@@ -1,7 +1,4 @@
-"""A study's statistics as plain data (docs/studies/statistics.md).
-
-All sites have the same. None stands for a figure that is withheld or does not exist.
-"""
+"""A study's statistics as plain data (docs/studies/statistics.md)."""
 
 from __future__ import annotations
 
@@ -22,8 +19,7 @@ KINDS = {
 
 @dataclass(frozen=True, slots=True)
 class Term:
-    """A coefficient for one `unit`, or against a `reference`, with its 95 % interval. The odds,
-    rate or hazard `ratio` is its exponential."""
+    """A coefficient for one `unit`, or against a `reference`, with its 95 % interval."""
 
     term: str
     estimate: float
@@ -31,7 +27,7 @@ class Term:
     low: float
     high: float
     p: float
-    ratio: float | None = None
+    ratio: float | None = None  # of odds, rates or hazards: the exponential of `estimate`
     ratio_low: float | None = None
     ratio_high: float | None = None
     unit: str = ""
@@ -78,18 +74,17 @@ class Comparison:
 
 @dataclass(frozen=True, slots=True)
 class RegressionFit:
-    """How a regression was fitted, on so many complete `records`. `errors`: model, robust or
-    clustered. `not_estimated` has the reason by term, and `failure` the one for all terms."""
+    """How a regression was fitted."""
 
     kind: str
     outcome: str
-    records: int
+    records: int  # the complete ones, which it uses
     left_out: int
     site_effects: bool
-    errors: str
+    errors: str  # the kind of standard errors: model, robust or clustered
     is_firth: bool = False
-    not_estimated: dict[str, str] = field(default_factory=dict)
-    failure: str = ""
+    not_estimated: dict[str, str] = field(default_factory=dict)  # the reason, by term
+    failure: str = ""  # why no term was estimated
     events: int | None = None  # among the records of a logistic or Cox regression
     # Answers of 0.3.0 lack the following.
     event: str = ""  # of a logistic or Cox regression, such as "status=dead"
@@ -103,18 +98,18 @@ class RegressionFit:
 
 @dataclass(frozen=True, slots=True)
 class StudyStatistics:
-    """Of the `records` that have an outcome. `least_records` is the highest of all sites."""
+    """The statistics in a study's answer."""
 
-    records: int
+    records: int  # those that have an outcome
     without_outcome: int
-    least_records: int
+    least_records: int  # the highest of all sites
     table_one: TableOne | None = None
     regression: list[Term] = field(default_factory=list)
     regression_fit: RegressionFit | None = None
     curves: Curves | None = None
     notes: list[str] = field(default_factory=list)
     page_wording: dict[str, str] = field(default_factory=dict)  # see `stored`
-    are_parts_checked: bool = False  # see `gossipd_study.statistics.disclosure`; not beside 0.3.0
+    are_parts_checked: bool = False  # see `statistics.disclosure`; false if a site ran 0.3.0
     asked_least_records: int = 0  # the job's statistics.least_records
 
 

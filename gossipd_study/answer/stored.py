@@ -20,8 +20,9 @@ PAGE_WORDING = "page_wording"
 
 
 def as_json(value: Any, version: int) -> Any:
-    """Convert as `dataclasses.asdict` does, but omit the fields that a later version of the totals
-    has added. Sites of an earlier release must sign the same answer."""
+    """Convert as `dataclasses.asdict` does, without the fields of later versions of the totals.
+
+    Sites of an earlier release must sign the same answer."""
     if is_dataclass(value):
         return {
             field.name: as_json(getattr(value, field.name), version)

@@ -1,6 +1,6 @@
 """The evaluation of a study's model on all sites' records, and what people are told about it.
 
-`gossipd_study.statistics.evaluation` computes it. It is the same at every site. No numpy, no torch.
+`gossipd_study.statistics.evaluation` computes it. No torch.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ class Figure:
     high: float | None = None
 
     def text(self, name: str, unit: str = "") -> str:
-        """'0.874 (0.846 to 0.898)', for the metric with this name."""
+        """Format it for the metric with this name, as in '0.874 (0.846 to 0.898)'."""
         value = shown(name, self.value, unit)
         if self.low is None or self.high is None:
             return value
         return f"{value} ({shown(name, self.low)} to {shown(name, self.high)})"
 
     def side(self, name: str) -> int:
-        """Of a difference in this metric: 1 if it is shown to be a gain, −1 a loss, else 0."""
+        """Judge a difference in this metric: 1 if it is clearly a gain, −1 if a loss, else 0."""
         if self.low is None or self.high is None:
             return 0
         return ((self.low > 0) - (self.high < 0)) * (1 if is_larger_better(name) else -1)
@@ -61,9 +61,10 @@ class Calibrated:
 
 @dataclass(frozen=True, slots=True)
 class StudyEvaluation:
-    """`method` is the one that was used; the `notes` say why, if the job names another."""
+    """How well the joint model and its baselines do on all sites' records."""
 
     method: str
+    """The one that was used. The `notes` say why, if the job names another."""
     records: int
     groups: int
     main: str = "loss"
@@ -83,7 +84,7 @@ class StudyEvaluation:
     notes: tuple[str, ...] = ()
 
     def to_json(self) -> dict[str, Any]:
-        """Each of the `figures` is a key of its own."""
+        """Convert to JSON, in which each of the `figures` is a key of its own."""
         evaluation: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
         return {**evaluation.pop("figures"), **evaluation}
 
@@ -99,7 +100,7 @@ class StudyEvaluation:
 
 
 def sentences(evaluation: StudyEvaluation) -> list[str]:
-    """What the figures say, with the notes."""
+    """Word the figures, and add the notes."""
     main = evaluation.main
     figure = evaluation.figures.get(main)
     if figure is None:
@@ -130,7 +131,7 @@ def sentences(evaluation: StudyEvaluation) -> list[str]:
 
 
 def method(evaluation: StudyEvaluation) -> str:
-    """For a section on methods."""
+    """Describe the evaluation for a section on methods."""
     text = (
         "The model was evaluated by five-fold cross-validation: it was trained anew five times, and"
         " each record was predicted by the model that had not seen it."

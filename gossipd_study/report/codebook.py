@@ -1,8 +1,7 @@
 """Replaces the codes in a study's statistics by readable names, for the report.
 
 A job may give each column a description, and each of its values a label. With these, "sbp" becomes
-"Systolic blood pressure", and "sex=2" becomes "sex=female". The statistics are the JSON form of the
-classes in `gossipd_study.answer.statistics`.
+"Systolic blood pressure", and "sex=2" becomes "sex=female".
 """
 
 from __future__ import annotations
@@ -19,8 +18,7 @@ Json = dict[str, Any]
 
 
 def with_codebook(answer: StudyResults, columns: dict[str, Json]) -> StudyResults:
-    """Return a relabelled copy of a result of job.results. `columns` is the job's
-    `data.columns`."""
+    """Return a relabelled copy of an answer. `columns` is the job's `data.columns`."""
     answer = deepcopy(answer)
     if table := answer.get("table_one"):
         _relabel_table_one(table, columns)

@@ -1,10 +1,10 @@
 """Builds the report's tables and plots that compare models on this site's held-out records.
 
-The source is `Facts.comparison`, a result of `gossipctl compare`. Its "models" are those in
-MEANINGS, and perhaps "best", the joint model of the best round. Each model has:
+The "models" of `Facts.comparison` are those in MEANINGS, and perhaps "best", the joint model of the
+best round. Each model has:
 - "figures": by metric, a value with its 95 % interval;
 - "over_alone": the same for its difference from the model "alone";
-- "counts": how many records, groups (such as patients) and events it was evaluated on;
+- "counts": how many records, groups of records and events it was evaluated on;
 - "roc" and "calibration": the points of the plots.
 """
 

@@ -6,9 +6,6 @@ only an operator or an auditor needs is folded away at the end.
 If the study has evaluated its model over all sites, that is the main result, and the figures on
 this site's own records are folded away too. Otherwise those figures are the main result. A job that
 computes only statistics has no sections on a model.
-
-`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
-job, and `answer` the results over all sites. "Table 1" is the table that describes the patients.
 """
 
 from __future__ import annotations

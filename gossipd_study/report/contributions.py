@@ -1,9 +1,9 @@
 """Describes, for the report, which sites have trained a run's model.
 
-Each site signs statements about its training. The daemon sums them up as the `contributions` of
-job.record (docs/studies/results.md), with these keys:
-- "sites": a *part* for each site that trained in this run, with its name, records and rounds;
-- "continues" and "inherited": the earlier runs whose model this one started from, and their parts;
+The daemon sums up the sites' statements as the `contributions` of job.record
+(docs/studies/results.md), with these keys:
+- "sites": a `ModelPart` for each site that trained in this run, with its name, records and rounds;
+- "continues" and "inherited": the earlier runs whose model this one started from, and their sites;
 - "is_complete" and "gaps": whether all sites are known, and why some may be missing;
 - "model_sha256": the hash of this site's final model, '' before the end;
 - "own": how this site and its present data relate to the model.
@@ -146,7 +146,7 @@ def _name_with_caveats(part: ModelPart, any_certified: bool) -> str:
 
 
 def one_source(part: ModelPart) -> list[str]:
-    """Return a caveat if only one site vouches for an inherited part."""
+    """Return a caveat if only one site vouches for an inherited contribution."""
     sources = cast("InheritedPart", part).get("told_by", ())
     return [f"according to {sources[0]} alone"] if len(sources) == 1 else []
 

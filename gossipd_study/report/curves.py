@@ -1,5 +1,4 @@
-"""Draws the report's line charts as SVG: metrics over the rounds, and square plots such as ROC
-curves.
+"""Draws the report's line charts as SVG: metrics over the rounds, and square plots such as ROC.
 
 The SVG is written without a library, and is embedded in the HTML page, whose style sheet gives it
 its colours. Lengths are in SVG units, and y grows downwards.

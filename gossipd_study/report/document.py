@@ -37,7 +37,7 @@ class Items:
 
 @dataclass(frozen=True, slots=True)
 class Forest:
-    """A forest plot, which draws an estimate and its interval beside each row of a table."""
+    """A forest plot beside the rows of a table."""
 
     spans: Sequence[tuple[float, float, float] | None]  # (estimate, low, high), or None
     is_ratio: bool  # ratios get a logarithmic axis around 1, other values a linear one around 0

@@ -1,8 +1,8 @@
 """Collects everything that the report on a run needs from the daemon's control API.
 
-A run is one execution of a job. The other modules of the report read only `Facts`, which holds the
-API's results as plain JSON (docs/programming/control-api.md). What the daemon does not know, for
-example of a run that an earlier release trained, is missing or None.
+The other modules of the report read only `Facts`, which holds the API's results as plain JSON
+(docs/programming/control-api.md). What the daemon does not know, for example of a run that an
+earlier release trained, is missing or None.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def unknown() -> Any:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What is known about one run. What is not known is empty."""
+    """The daemon's replies about one run. What is not known is empty."""
 
     run: str
     toml: str  # the whole job as a file
@@ -55,15 +55,14 @@ class Facts:
     sites: SiteTable = field(default_factory=unknown)  # model.sites: the figures that sites share
     evaluation: ModelEvaluation = field(default_factory=unknown)  # model.evaluate, at this site
     not_evaluated: str = ""  # why `evaluation` is empty
-    spent: float | None = None  # the ε of differential privacy, for this site's records
+    spent: float | None = None  # the ε that is spent on this site's records
     status: TrainStatus = field(default_factory=unknown)  # train.status, if the run is current
     # The caller of `gather` fills in the next four, from `gossipctl compare`.
     comparison: ModelComparison = field(default_factory=unknown)
     not_compared: str = ""  # why `comparison` is empty
     verdict: str = ""  # whether joint training has paid off, in words
     picked: dict[str, str] = field(default_factory=dict)  # how each compared model was tuned
-    # job.results: the statistics and the evaluation over all sites, if the job asks for them.
-    answer: StudyResults = field(default_factory=unknown)
+    answer: StudyResults = field(default_factory=unknown)  # job.results, if the job has an answer
     described: DescribedRun = field(default_factory=unknown)  # job.runs, of a script's run
 
     @property
@@ -89,7 +88,7 @@ class Facts:
 
     @property
     def contributions(self) -> Contributions:
-        """Which sites have trained the model; `contributions` explains the keys."""
+        """Which sites have trained the model. The module `contributions` explains the keys."""
         contributions: Contributions = self.record.get("contributions", unknown())
         if contributions and "has_same_data" in self.evaluation:
             # The evaluation has just read the data, so it knows better whether they have changed.
@@ -214,13 +213,13 @@ def _has_joint_results(job: dict[str, Any]) -> bool:
 
 
 def _stored_sites(record: RunRecord) -> SiteTable:
-    """Return what model.sites said about an earlier run, from that run's record."""
+    """Return what model.sites said about an earlier run, from that run's history."""
     return {"sites": record.get("sites", []), "total": record.get("total")}
 
 
 def _fetch_rounds(target: Target, run_params: dict[str, Any]) -> list[StoredRound]:
     """Fetch the metrics of up to POINTS evenly spread rounds, and of the newest one."""
-    # The last round has two rows if the models were averaged at the end: the newest one says so.
+    # The last round has two rows if there was a merge: the newest one says so.
     newest = call(target, "metrics.get", {"limit": 1, **run_params})["history"]
     sampled = _if_supported(lambda: call(target, "metrics.get", {"points": POINTS, **run_params}))
     # Daemons of the first release do not know `points`.

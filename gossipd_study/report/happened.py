@@ -1,7 +1,7 @@
 """Builds the report's table of events: who came, left or was left out, and what went wrong.
 
-The daemon keeps the important events of a run in its record. Each has a "kind", its "data", and the
-time "at" which it first happened. Repeats are merged, with their "count" and the time "last_at".
+Each event in a run's history has a "kind", its "data", and the time "at" which it first happened.
+An event that recurs is stored once, with its "count" and the time "last_at".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Builds the section "Limits", with the limitations that follow from a run's design.
 
-The report knows the job and this site's data (`Facts`). `gossipctl results` knows only the answer
-over all sites, and so has those limits that follow from it.
+The report knows the job and this site's data. `gossipctl results` knows only the answer, and so has
+only the limits that follow from it.
 """
 
 from __future__ import annotations

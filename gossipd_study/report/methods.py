@@ -1,16 +1,10 @@
 """Describes how a run was trained, for the report's section on methods.
 
 `summary` writes one paragraph that a paper can take over. Each of its helpers returns one or two
-sentences, or '' if its subject does not apply. The functions after these build the tables of the
-appendix: changed settings, columns and versions.
+sentences, or '' if its subject does not apply. Of a script, gossipd knows neither the optimizer nor
+the inputs.
 
-Training goes in rounds: each site takes some optimizer steps on its own records, and then mixes
-(averages) its model with those of other sites.
-
-`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
-job, `record` the run's history, and `contributions` says which sites have trained the model. With
-`is_script`, the sites ran their own training scripts, so gossipd does not know their optimizer or
-inputs.
+The functions after these build the tables of the appendix: changed settings, columns and versions.
 """
 
 from __future__ import annotations
@@ -166,7 +160,7 @@ def _missing_values(columns: dict[str, Any]) -> str:
 
 
 def _pretrained_model(model: dict[str, Any]) -> str:
-    """Describe the pretrained model (the "base") on which the model builds."""
+    """Describe the model's base."""
     if not model.get("pinned"):
         return ""
     base = Base.read(model["pinned"])
@@ -233,8 +227,7 @@ def _local_records(facts: Facts) -> str:
 
 
 def _optimizer(job: dict[str, Any]) -> str:
-    """Name the optimizer and its learning rate; only the rate if the algorithm takes its own
-    steps."""
+    """Name the optimizer and its learning rate; only the rate if the algorithm steps by itself."""
     optimizer = job["optimizer"]
     algorithm = job["algorithm"]
     rate = f"a learning rate of {optimizer['lr']:g} ({optimizer['schedule']})"
@@ -282,7 +275,7 @@ def _privacy_guarantee(facts: Facts) -> str:
 
 
 def _final_merge(facts: Facts) -> str:
-    """Say whether the sites averaged their models after the last round."""
+    """Say whether the run ended with a merge."""
     if all(row.get("merged") is None for row in facts.rounds):
         return ""
     have_all_finished = all(site["model_sha256"] for site in facts.contributions.get("sites", ()))
@@ -291,7 +284,7 @@ def _final_merge(facts: Facts) -> str:
 
 
 def _times(facts: Facts) -> str:
-    """Say when training ran: by the sites' signed statements, or else by this site's metrics."""
+    """Say when training ran: by the sites' statements, or else by this site's metrics."""
     contributions = facts.contributions
     if contributions.get("is_complete"):
         if contributions["began_at"] is None or contributions["ended_at"] is None:  # no sites

@@ -1,7 +1,6 @@
 """Formats the counts, estimates and p values in the tables of a study's statistics.
 
-A study withholds figures that rest on too few patients. They arrive as None, and are shown as a
-star. A figure that is coarser than its digits suggest begins with ≈.
+A figure that is coarser than its digits suggest begins with ≈.
 """
 
 from __future__ import annotations

@@ -1,13 +1,9 @@
 """Builds the first section of the report: "Question and answer".
 
-It has the study's question, its answer in a few sentences and figures, and the warnings that
-no reader may miss. The answer comes from the results over all sites (`Facts.answer`) or, for a
-model without those, from this site's held-out records. `gossipd_study.answer.in_short` words it, so
-that it reads the same in the terminal and on the page.
-
-`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `settings` is the
-job, `record` the run's history, `status` its present state, and `comparison` the models' figures on
-this site's held-out records. A *private* job uses differential privacy, with the budget ε.
+It has the study's question, its answer in a few sentences and figures, and the warnings that no
+reader may miss. If the model has no evaluation over all sites, the figures are of this site's
+held-out records. `gossipd_study.answer.in_short` words them, so that they read the same in the
+terminal and on the page.
 """
 
 from __future__ import annotations
@@ -100,7 +96,7 @@ def _local_summary(facts: Facts) -> InShort:
 
     The sources are `facts.comparison`, the latest scores in `facts.status` (under "last"), and
     `facts.evaluation`. `of_one_site` reads the form of the second, so the others are converted."""
-    standing = facts.status.get("standing", "")  # whether the model beats a constant prediction
+    standing = facts.status.get("standing", "")  # against the constant answer
 
     # The comparison has intervals, and is also the source of the report's tables.
     comparison = facts.comparison
@@ -133,7 +129,7 @@ def _metric_values(model: ComparedModel) -> dict[str, float]:
 def _suspected_codes(data_notes: list[str]) -> list[str]:
     """List the numbers that may be codes for missing values, such as '999 in age'.
 
-    A run's stored record has them only within its notes. Their counts are dropped, because they may
+    A run's history has them only within its notes. Their counts are dropped, because they may
     be small."""
     suspects = []
     for note in data_notes:

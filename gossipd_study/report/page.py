@@ -164,8 +164,7 @@ def _section(section: Section) -> str:
 
 
 def _blocks(blocks: Sequence[Block], heading: str) -> str:
-    """Render blocks, with consecutive charts side by side. `heading` names the tables' CSV
-    files."""
+    """Render blocks, with consecutive charts side by side. `heading` names the CSV files."""
     parts = []
     for are_charts, group in groupby(blocks, lambda block: isinstance(block, Chart | Plot)):
         inner = "\n".join(_block(block, heading) for block in group)

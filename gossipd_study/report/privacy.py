@@ -1,8 +1,8 @@
 """Builds the report's parts on what a run has revealed about this site.
 
-"Privacy" describes the protection: secure aggregation, and differential privacy with its ε and δ.
-It also has the result of the privacy meter, a membership inference attack that the site runs on its
-own messages. "What left this machine" sums up the daemon's log of sent data.
+"Privacy" describes the run's protection. It also has the result of the privacy meter, a membership
+inference attack that the site runs on its own messages. "What left this machine" sums up the
+daemon's log of sent data.
 """
 
 from __future__ import annotations

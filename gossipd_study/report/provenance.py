@@ -58,7 +58,7 @@ def recodings(answer: StudyResults) -> list[Block]:
 
 
 def earlier_runs(record: RunRecord, version: int) -> list[Block]:
-    """List the runs before this `version` of a study, whose results its authors may have seen."""
+    """List the runs before this `version` of a study, whose results its founder may have seen."""
     if version == 1 or "earlier_runs" not in record:
         return []
     text = f"This is version {version} of the job."

@@ -1,9 +1,8 @@
 """Describes this site's records for the report, and how they were used to choose and judge models.
 
-Reporting guidelines for prediction models ask for both (TRIPOD+AI: Collins et al., BMJ 2024). The
-source is `Facts.comparison`. It counts two *splits*: the training records under "training", and the
-held-out records under "counts". A *group* is records that belong together, such as those of one
-patient.
+Reporting guidelines for prediction models ask for both (TRIPOD+AI: Collins et al., BMJ 2024).
+`Facts.comparison` counts two splits: the training records under "training", and the held-out
+records under "counts". Its "groups" are groups of records.
 """
 
 from __future__ import annotations
@@ -90,8 +89,7 @@ def _count(count: int | None) -> str | None:
 
 
 def evaluation(facts: Facts) -> list[Block]:
-    """Say how records were held out and models chosen, in a paragraph that a paper can take
-    over."""
+    """Say how records were held out and models chosen, in a paragraph that a paper can use."""
     comparison = facts.comparison
     if "models" not in comparison:
         return []

@@ -1,13 +1,7 @@
 """Builds the report's results on held-out records at single sites, and the charts of the training.
 
 This site's results come from `gossipctl compare` if possible (see `comparison`). Otherwise the
-daemon's plain evaluation is shown, which has no intervals. The *joint* model is the one that the
-sites trained together. The *constant* answer is a baseline that predicts the same for every record.
-A *figure* is the value of a metric.
-
-`Facts` holds the daemon's replies about one run (one execution of a job) as JSON: `rounds` has the
-metrics by round, and `data_since` is the last round before this site's data changed, or 0. With
-`is_script`, the sites ran their own training scripts, which may report further figures.
+daemon's plain evaluation is shown, which has no intervals. A script may report further figures.
 """
 
 from __future__ import annotations
@@ -186,8 +180,7 @@ def _latest_figures(facts: Facts) -> dict[str, float | None]:
 
 
 def sites(facts: Facts) -> list[Block]:
-    """Build the table of the sites that share their figures, unless it would only repeat
-    `results`."""
+    """Build the table of the sites that show their figures, unless it only repeats `results`."""
     sharing = facts.sites.get("sites", ())
     is_only_this_site = all(site["self"] for site in sharing)
     # "alone" is the model that was trained on this site's records only.
@@ -247,8 +240,7 @@ def _metric_charts(facts: Facts, rounds: list[StoredRound]) -> list[Chart]:
 def _finite_points(
     values: list[tuple[int, float | None]], factor: float = 1.0
 ) -> list[tuple[float, float]]:
-    """Return the finite (round, value × factor) in order. If a round repeats, its last value
-    counts."""
+    """Return the finite (round, value × factor) in order, with each round's last value."""
     by_round = {}
     for round_number, value in values:
         if value is not None and math.isfinite(value):

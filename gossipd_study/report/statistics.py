@@ -1,9 +1,4 @@
-"""Lays out a study's regression and survival curves, and describes the statistical methods.
-
-Both `gossipctl results` and the report show these blocks. An `answer` is a result of job.results:
-the JSON form of `gossipd_study.answer.statistics.StudyStatistics`. A figure in it is None if the
-study withholds it, because it rests on fewer than "least_records" patients.
-"""
+"""Lays out a study's regression and survival curves, and describes the statistical methods."""
 
 from __future__ import annotations
 

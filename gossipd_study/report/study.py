@@ -1,8 +1,7 @@
-"""Arranges a study's results over all sites into sections, for `gossipctl results` and the report.
+"""Arranges a study's answer into sections, for `gossipctl results` and the report.
 
-An `answer` is a result of the API method job.results. It may have statistics (Table 1, a
-regression, survival curves) and an "evaluation" of the model. Its "records" are None as long as it
-has neither.
+An answer may have statistics (Table 1, a regression, survival curves) and an "evaluation" of the
+model. Its "records" are None as long as it has neither.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Lays out the evaluation of a study's model over all sites, for `gossipctl results` and the
-report.
+"""Lays out the evaluation of a study's model over all sites.
 
-It shows the metrics of the jointly trained model on all records, its ROC curve and its calibration.
-A folded part compares it with baselines, such as each site's own model. Those comparisons are
-"within sites": a record is ranked only against others of its own site.
+It shows the metrics of the joint model on all records, its ROC curve and its calibration. A folded
+part compares it with baselines, such as each site's own model. Those comparisons are "within
+sites": a record is ranked only against others of its own site.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Lays out a study's survival curves, for `gossipctl results` and the report.
-
-The input is the JSON form of `gossipd_study.answer.descriptions.Curves`. A figure in it is None if
-the study withholds it.
-"""
+"""Lays out a study's survival curves, from the JSON form of `answer.descriptions.Curves`."""
 
 from __future__ import annotations
 
@@ -30,7 +26,7 @@ Line = list[tuple[float, float, float, float]]  # (time, survival, low, high)
 
 
 def survival_sections(answer: StudyResults) -> list[Section]:
-    """Build the section of the curves from a result of job.results, if that has any."""
+    """Build the section of the curves of an answer, if that has any."""
     survival = medians.with_labels(answer)
     if not survival:
         return []
@@ -47,8 +43,7 @@ def survival_sections(answer: StudyResults) -> list[Section]:
 
 
 def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Block]:
-    """Yield the plot of the curves, their medians, the log-rank tests, and a table of the
-    points."""
+    """Yield the plot of the curves, their medians, the log-rank tests, and a table of points."""
     yield _survival_plot(survival, min_records)
 
     for sentence in _coarsening(survival, min_records):

@@ -1,14 +1,12 @@
-"""Lays out "Table 1" of a study, which describes the patients, for the terminal and the report.
+"""Lays out a study's Table 1, from the JSON form of `answer.descriptions.TableOne`.
 
-The input is the JSON form of `gossipd_study.answer.descriptions.TableOne`. The table has a column
-for each *group*: all records, and then each outcome or each arm. Every column of the data becomes a
-heading row with indented rows below it:
+The table has a column for each *group*: all records, and then each outcome or each arm. Every
+column of the data becomes a row with its name, and indented rows below it:
 
     characteristic    all          ill: no     ill: yes    p      test
     ward, n (%)                                            0.20   chi-squared test
       east            100 (40.0)   60 (43.5)   40 (35.7)
 
-A count is None if the study withholds it, because it is small or a small one would follow from it.
 `table_lines` lays out the counts of a categorical column.
 """
 
@@ -51,7 +49,7 @@ TESTS = {
 
 
 def table_one(answer: StudyResults) -> list[Block]:
-    """Build Table 1 from a result of job.results, if that has one."""
+    """Build an answer's Table 1, if it has one."""
     table = answer.get("table_one")
     if not table:
         return []
@@ -163,7 +161,7 @@ def _time_column(answer: StudyResults) -> str:
 
 
 def _without_long_quartiles(column: DescribedColumn) -> DescribedColumn:
-    """Round the long quartiles of an answer that was computed by or beside gossipd 0.3.0."""
+    """Round the long quartiles of an answer for which a site ran gossipd 0.3.0."""
     column = deepcopy(column)
     for summary in filter(None, column["summaries"]):
         for key in ("lower_quartile", "median", "upper_quartile"):
