@@ -1,4 +1,4 @@
-"""What `gossipctl predict` has to know of a model file with weights only (`BareModel`).
+"""Completes the facts of a model file with weights only (`BareModel`), for `gossipctl predict`.
 
 Rules kept here:
 - the job that trained the model says what the file does not; without it, every assumption is named
@@ -35,9 +35,10 @@ def complete(
     network: str,
     build: Callable[[], None],
 ) -> list[str]:
-    """Add to the model's facts what its job's file (`trained_by`, or ''), the function of its
-    `network` (or '') and the records say, and `build` the network. Returns notes for the owner.
-    Raises LearnerError, SchemaError, ValueError, OSError."""
+    """Complete the model's facts, and `build` its network. Returns notes for the owner.
+
+    The sources are the job's file (`trained_by`, or ''), the function that makes the `network` (or
+    ''), and the records. Raises LearnerError, SchemaError, ValueError, OSError."""
     facts = model.facts
     notes = []
     if network:
@@ -69,7 +70,9 @@ def complete(
 
 
 def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
-    """Returns notes for the owner. Raises ValueError if the weights cannot take such records."""
+    """Take the shape of an input from the records, and return notes for the owner.
+
+    Raises ValueError if the weights cannot take such records."""
     facts = model.facts
     path = Path(records).expanduser()
     if are_pictures(path):
@@ -118,8 +121,9 @@ def _shape_in(path: Path, preparation: int) -> tuple[int, ...]:
 
 
 def _build_with_outputs(model: BareModel, build: Callable[[], None]) -> None:
-    """A job does not say how many outputs its model has. It is the length of one of the tensors,
-    and only the right one gives a network that takes them."""
+    """Build the network, and find its number of outputs, which a job does not state.
+
+    That number is the length of one of the tensors. Only with the right one do the weights fit."""
     if "outputs" in model.facts:
         build()
         return

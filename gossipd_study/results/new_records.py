@@ -1,5 +1,7 @@
-"""Read new records for an exported model, as its own training data were read. Right answers are
-optional, and compared where they are."""
+"""Read new records for an exported model, as its own training data were read.
+
+Right answers are optional, and are compared with the model's where they exist.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +35,9 @@ PORTION = 64  # records that are answered at a time
 def portions(
     model: Model, records: str, own: OwnTable, keep: Sequence[str], notes: list[Message]
 ) -> Generator[Portion]:
-    """The records in a file or a folder. After the last, `notes` say what cannot be read. Raises
-    LearnerError, SchemaError, OSError."""
+    """Yield the records in a file or a folder. After the last, `notes` say what cannot be read.
+
+    Raises LearnerError, SchemaError, OSError."""
     path = Path(records).expanduser()
     if are_pictures(path):
         return _pictures(model, path, own, notes)

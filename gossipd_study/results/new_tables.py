@@ -64,8 +64,9 @@ def table_portions(
     *,
     identify: bool = False,
 ) -> Generator[Portion]:
-    """The usable rows. After the last, `notes` say what is odd. With `identify`, the table must fit
-    as for training, and the portions have their `records`. Raises LearnerError."""
+    """Yield the usable rows. After the last, `notes` say what is odd. Raises LearnerError.
+
+    With `identify`, the table must fit as for training, and the portions have their `records`."""
     for name in keep:
         if name not in table.columns:
             why = (
@@ -102,8 +103,9 @@ class _TableReader:
         self._sampled: set[str] = set()  # columns of which it has a value
 
     def judge(self, sample: Table) -> None:
-        """Guess units and codes from the sample, because the parts of a sorted table are far from
-        typical. Raises LearnerError."""
+        """Guess units and codes from the sample. Raises LearnerError.
+
+        The parts of a sorted table would be far from typical."""
         if self.columns and len(sample) >= MIN_COMPARED_ROWS:
             fitted = fit(sample, self.columns, self._own, is_split=False)
             self._refuse(_sorted_out(fitted, len(sample))[0])
@@ -112,7 +114,7 @@ class _TableReader:
         sample.columns.clear()
 
     def portions(self, table: Table) -> Iterator[Portion]:
-        """Raises LearnerError."""
+        """Yield the usable rows of a table, or of one of its parts. Raises LearnerError."""
         table, lines = table.with_known_lines()
         self.notes.begin(lines, table.notes)
         if not len(table):
@@ -177,7 +179,8 @@ class _TableReader:
         return fitted, usable, right
 
     def _by_base(self, fitted: Fit, usable: Mask) -> Any:
-        """The inputs of all usable rows, so that equal cells are encoded once; None without a base.
+        """Encode all usable rows at once, so that equal cells cost once; None without a base.
+
         It takes rows with a damaged picture out of `usable`."""
         if not isinstance(model := self._model, ModelWithBase):
             return None
@@ -220,7 +223,7 @@ def _for_new_records(note: Note) -> Note:
 
 
 def _inputs(fitted: Fit, rows: Places) -> Any:
-    """Those of some rows, float32 [n, inputs]."""
+    """Return the inputs of some rows, float32 [n, inputs]."""
     values = {name: column[rows] for name, column in fitted.values.items()}
     texts = {name: of_texts([*cells.only(rows)]) for name, cells in fitted.texts.items()}
     return inputs(replace(fitted, values=values, texts=texts), numpy.ones(len(rows), numpy.bool_))
@@ -299,7 +302,9 @@ def _right(fitted: Fit, count: int) -> list[Any]:
 
 
 def _by_names(model: Model, table: Table, source: str) -> tuple[Any, Any, list[Any]]:
-    """For a table of plain numbers: the inputs of the usable rows, and else the same."""
+    """Read a table of plain numbers.
+
+    Returns the inputs of the usable rows, which rows are usable, and all rows' right answers."""
     here = {plain(name): name for name in table.columns}
     if absent := [name for name in model.facts["inputs"] if name not in here]:
         raise LearnerError(

@@ -20,15 +20,13 @@ from learner.data.held_out.records import Records
 
 @dataclass(slots=True)
 class Portion:
-    """Some records: what each is called, and their inputs, float32 [n, …]. `right`: the right
-    answer as far as it is known, the name of a class, or numbers by name. `kept`: the texts of the
-    columns to show beside the answers. `records`: a table's digests, if they were asked for."""
+    """Some records that are answered together."""
 
-    names: list[str]
-    x: Tensor
-    right: list[Any]
-    kept: dict[str, list[str]]
-    records: Records | None = None
+    names: list[str]  # what each record is called
+    x: Tensor  # their inputs, float32 [n, …]
+    right: list[Any]  # each one's right answer: a class's name, numbers by name, or None
+    kept: dict[str, list[str]]  # the texts of the columns to show beside the answers
+    records: Records | None = None  # a table's digests, if they were asked for
 
 
 def wanted_records(model: Model) -> str:

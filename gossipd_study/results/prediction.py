@@ -43,8 +43,9 @@ SMALL_BATCH = 512  # rows in one pass through a built-in network: they fit the p
 
 
 def answered(file: str, records: str, own: Mapping[str, Any], **options: Any) -> dict[str, Any]:
-    """Answer in this process. The arguments are the fields of `Predict`. Raises LearnerError,
-    SchemaError, ValueError, OSError."""
+    """Answer in this process. The arguments are the fields of `Predict`.
+
+    Raises LearnerError, SchemaError, ValueError, OSError."""
     return _answer(Predict(file, records, dict(own), **options))
 
 
@@ -138,8 +139,9 @@ def _answer(question: Predict) -> dict[str, Any]:
 def runner(
     model: gossipd.Model, own_network: str, device: torch.device
 ) -> Callable[[Tensor], Tensor]:
-    """Move the model to the `device`. Returns what gives the outputs float32 [n, k] for
-    inputs [n, …], both on the CPU."""
+    """Move the model to the `device`, and return a function that runs it.
+
+    That takes inputs [n, …] and gives outputs float32 [n, k], both on the CPU."""
     network = model.network().to(device)
     if isinstance(model, ModelWithBase):
         model.encoder.body.to(device)

@@ -1,7 +1,8 @@
 """Compare a model's answers with the right ones, portion by portion, in bounded memory.
 
 The share of right answers and the mean errors are of all records. The metrics need their records
-at once. Unless they must be exact, of very many they get a random sample, which a note says.
+at once. So with very many records they use a random sample, unless they must be exact, and a note
+says so.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class RightAnswers:
         self._keep(compared, self._share)
 
     def figures(self) -> list[dict[str, Any]]:
-        """Each has the `name` of an answer or '', an `accuracy` or `error`, and its `records`."""
+        """List each `accuracy` or `error`, with its `records` and the `name` of an answer or ''."""
         return [
             {"name": name, figure: total / self._count, "records": self._count}
             for (name, figure), total in self._sums.items()
@@ -77,9 +78,10 @@ class RightAnswers:
         return [f"the table of figures is of a random sample: {sample}"] if is_sample else []
 
     def metrics(self) -> dict[str, dict[str, float]]:
-        """Each metric of the `model` and of the `constant` answer on the same records. A model's
-        file does not tell its training targets, so the constant answer is the best one for these
-        records."""
+        """Return each metric of the `model` and of the `constant` answer on the same records.
+
+        A model's file does not tell its training targets, so the constant answer is the best one
+        for these records."""
         if self._count < 2 or not self._has_metrics:
             return {}
         scoring = self._scoring

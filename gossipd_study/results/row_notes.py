@@ -40,7 +40,9 @@ class Lines:
 
 
 class RowNotes:
-    """`of_table` and `of_base` take the notes of the current part, whose rows are in `lines`."""
+    """Collects the notes on a table, part by part.
+
+    `of_table` and `of_base` take the notes of the current part, whose rows are in `lines`."""
 
     def __init__(self) -> None:
         self.of_table: list[Note] = []

@@ -45,14 +45,14 @@ OUTDATED = "your data have changed since your figures were found; for new ones: 
 
 
 class Counts(msgspec.Struct, frozen=True):
-    """How many held-out groups report a figure, and the same for each class."""
+    """On how many held-out groups of records a figure rests, and the same for each class."""
 
     groups: int
     classes: tuple[Counts, ...] = ()
 
 
 class Model(msgspec.Struct, frozen=True):
-    """Of a model in the whole result, what `Main` is made of."""
+    """The fields of a model in the whole result from which `Main` is made."""
 
     counts: Counts
     figures: dict[str, dict[str, float | None]]
@@ -60,7 +60,7 @@ class Model(msgspec.Struct, frozen=True):
 
 
 class Whole(msgspec.Struct, frozen=True):
-    """Of the whole result, what the daemon reads. A script with only numbers has none of it."""
+    """The fields of the whole result that the daemon reads. A script without outputs has none."""
 
     main: str = ""
     models: dict[str, Model] = {}
@@ -71,7 +71,7 @@ class Whole(msgspec.Struct, frozen=True):
 
     @property
     def counts(self) -> Counts | None:
-        """Of the records that report all models but the best one."""
+        """The counts of the records on which all models but the best one are evaluated."""
         return self.models["alone"].counts if "alone" in self.models else None
 
     @property
@@ -93,7 +93,7 @@ class Kept(msgspec.Struct, frozen=True):
 
     @property
     def groups(self) -> int:
-        """How many held-out groups report the figures, 0 if it is not known."""
+        """On how many held-out groups of records the figures rest, 0 if it is not known."""
         return self.result.records if self.counts is None else self.counts.groups
 
 
@@ -187,7 +187,7 @@ def _shown_before(job: LocalJob) -> list[list[Any]]:
 
 
 def _split(job: LocalJob) -> str:
-    """Equal for runs that hold out the same records of the same data."""
+    """Return a digest that is equal for runs that hold out the same records of the same data."""
     assert job.posted is not None
     settings = json.loads(job.posted.text)
     return hashlib.sha256(
@@ -219,8 +219,10 @@ def post(job: LocalJob, *, shown: bool) -> None:
 
 
 def _for_others(kept: Kept, least: int) -> Result:
-    """The accuracy of the constant answer is the share of one class, so this class and the rest
-    must both be large enough."""
+    """Return the result that others may see.
+
+    The accuracy of the constant answer is the share of one class. So it is left out unless this
+    class and the rest are both large enough."""
     main = kept.result.main
     if main is None or main.metric != "accuracy" or main.constant is None:
         return kept.result

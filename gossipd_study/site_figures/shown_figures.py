@@ -26,29 +26,26 @@ class Figure(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Main(msgspec.Struct, frozen=True):
-    """The task's main figure of models that were not chosen on the held-out records, and the paired
-    `gain` of the last joint model over that trained alone. `is_common`: other sites may hold out
-    the same records."""
+    """The task's main figure of those models that were not chosen on the held-out records."""
 
     metric: Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9_]{1,40}\Z")]
     groups: Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
-    is_common: bool = False
+    is_common: bool = False  # whether other sites may hold out the same records
     constant: Estimate | None = None
     alone: Estimate | None = None
     last: Estimate | None = None
     at_home: Estimate | None = None
-    gain: Estimate | None = None
+    gain: Estimate | None = None  # paired: both models are evaluated on the same records
 
 
 class Result(msgspec.Struct, frozen=True):
-    """A site's figures after `round`: of a model trained on its data alone, the joint model, and
-    the joint model trained a little more at home. A script with only numbers has 0 `records`."""
+    """A site's figures after `round`."""
 
     figure: Literal["accuracy", "loss"]
-    records: int
+    records: int  # 0 for a script that gives no outputs
     round: int
     alone: Figure
-    together: Figure | None = None
+    together: Figure | None = None  # of the joint model
     at_home: Figure | None = None
     main: Main | None = None
 
@@ -58,6 +55,5 @@ class Result(msgspec.Struct, frozen=True):
 
     @property
     def is_too_good(self) -> bool:
-        """Whether an earlier release found them, which took the best of many looks at the same
-        records."""
+        """Whether they are of an earlier release, which chose its models on the same records."""
         return self.main is None and self.records > 0

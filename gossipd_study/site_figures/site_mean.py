@@ -1,6 +1,6 @@
 """One figure for several sites, from the figures and intervals that they show.
 
-The total is the mean of the sites' figures, weighted by their held-out records. The weights do not
+It is the mean of the sites' figures, weighted by their held-out records. The weights do not
 depend on the figures: weights by precision would favour a site whose few records were all right.
 The interval combines the sites' own, each side apart, so it stays asymmetric near a bound (MOVER:
 Zou, Huang & Zhang, "A note on confidence interval estimation for a linear function of binomial
@@ -32,22 +32,23 @@ class Estimate(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Part:
-    """A site's estimate from so many `records`. `is_common`: other sites may hold out the same
-    records, as they do when they split one data set."""
+    """A site's estimate from so many `records`."""
 
     estimate: Estimate
     records: int
-    is_common: bool = False
+    is_common: bool = False  # other sites may hold out the same records, as when they split one set
 
 
 def total(parts: Sequence[Part]) -> Estimate:
-    """The weighted mean of one part or more, which have intervals, with its 95 % interval."""
+    """Return the weighted mean with its 95 % interval, of one or more estimates with intervals."""
     records = sum(part.records for part in parts)
     value = sum(part.records * part.estimate.value for part in parts) / records
 
     def margin(end: str) -> float:
-        """Errors on different records add in squares. Those on the same records may all point in
-        one direction, so they add fully."""
+        """Return the distance from the mean to one end of its interval.
+
+        Errors on different records add in squares. Those on the same records may all point in one
+        direction, so they add fully."""
         own = []
         common = 0.0
         for part in parts:

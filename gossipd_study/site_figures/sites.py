@@ -1,9 +1,9 @@
-"""The table of all sites whose owners show their figures, and its total.
+"""The table of all sites whose owners show their figures, and the mean of these.
 
 Rules kept here:
-- the total is of what all members see, so it is the same at each of them;
+- the mean is of what all members see, so it is the same at each of them;
 - it is of one metric, and all its figures are of the same sites. It leaves out sites of earlier
-  releases, whose models were chosen on the records that report them.
+  releases, whose models were chosen on the records on which they are evaluated.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def table(job: LocalJob) -> list[SiteFigures]:
 
 
 def all_together(job: LocalJob) -> SitesTotal | None:
-    """The total of the sites that show their figures; None if fewer than two of them count."""
+    """The mean of the sites that show their figures; None if fewer than two of them count."""
     counted = {
         peer: (result, result.main)
         for peer, result in sorted(_shown(job).items())

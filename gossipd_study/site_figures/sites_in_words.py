@@ -1,5 +1,7 @@
-"""An answer of model.sites as a table with notes, the same in the terminal, the dashboard and the
-report. It also takes the answers of earlier releases, which have fewer keys."""
+"""Words an answer of model.sites as a table with notes, for the terminal, the page and the report.
+
+It also takes the answers of earlier releases, which have fewer keys.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +34,12 @@ TOO_GOOD = (
 
 @dataclass(frozen=True, slots=True)
 class Worded:
-    """Rows of cells under a `head` (None is not known), and the paragraphs below them: `notes`
-    for every reader, `hints` for the owner."""
+    """A table, and the paragraphs below it."""
 
     head: tuple[str, ...]
-    rows: list[list[Cell]]
-    notes: list[str]
-    hints: list[str]
+    rows: list[list[Cell]]  # a cell is None if it is not known
+    notes: list[str]  # for every reader
+    hints: list[str]  # for the owner
 
 
 def in_words(
@@ -48,8 +49,10 @@ def in_words(
     own: str = "this peer",
     is_report: bool = False,
 ) -> Worded:
-    """The table of all sites, with `own` beside this one's name. If it `is_narrow`, only the last
-    model and its gain have intervals. A report calls the last model "joint"."""
+    """Build the table of all sites, with `own` beside this one's name.
+
+    If it `is_narrow`, only the last model and its gain have intervals. A report calls the last
+    model "joint"."""
     joint = "joint" if is_report else "last"
     meaning = "Joint: the joint model" if is_report else "Last: the last joint model"
     models = ("constant", "alone", joint, "at home", f"{joint} − alone")
@@ -95,7 +98,7 @@ def estimate(metric: str, interval: Interval | None, unit: str = "") -> Cell:
 
 
 def difference(metric: str, interval: Interval | None, unit: str = "") -> Cell:
-    """The same for a difference, which has a sign. That of two percentages is in points."""
+    """Format a difference like `estimate`, with a sign. That of two percentages is in points."""
     if interval is None or (text := estimate(metric, interval, unit)) is None:
         return None
     text = text.replace(" %", " points") if form_of(metric) == "percent" else text

@@ -5,8 +5,8 @@ An approval of totals is therefore for the records of its day. The hashes of tho
 (`record_states`), and each learner compares its records with them before it trains or adds a term.
 
 A change is *small* if a new total differs from an earlier one by fewer records than the owner's
-threshold (`statistics.repeats`), whether through other data or through another plan. An approval is
-*standing* if it covers later versions of the job, or if this owner is not asked.
+threshold (`statistics.repeats`), whether through other data or through another analysis plan. An
+owner who is not asked about jobs counts as having given a standing approval.
 
 Rules kept here:
 - the records are compared with all their approved states, whichever job has used them. The change
@@ -200,7 +200,7 @@ class ApprovedRecords:
 
     @property
     def _repeated_digest(self) -> str:
-        """Names the records on which the owner has ordered this repeat; '' until they are read."""
+        """The digest of the records for which the owner ordered this repeat; '' until read."""
         seed, _, digest = self._local.store.get(REPEAT_KEY).partition(" ")
         return digest if seed == str(self._posted.job.seed) else ""
 

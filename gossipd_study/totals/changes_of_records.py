@@ -25,13 +25,12 @@ SMALL_COUNT = (
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of the records behind the totals. `records` is None if they cannot be counted. An
-    approval names the `digest` of the new records."""
+    """A change of the records behind the totals."""
 
     text: str = UNKNOWN
-    records: int | None = None
-    is_small: bool = True
-    digest: str = NO_DIGEST
+    records: int | None = None  # how many differ; None if they cannot be counted
+    is_small: bool = True  # see `approved_records`
+    digest: str = NO_DIGEST  # of the new records; an approval names it
     lacks_past: bool = False  # after a restore or a deletion
     # Whether enough records were added, none has changed, and only counts differ by a few.
     is_growth: bool = False
@@ -45,8 +44,7 @@ class Change:
 
 
 def most_revealing(states: list[State], reply: RecordsCompared, min_records: int) -> Change | None:
-    """Return the change from the approved states that the fewest decisions cover; None if there is
-    none."""
+    """Return the change from an approved state that the fewest decisions cover, if there is any."""
     if any(state.digest == reply.digest for state in states):
         return None
     changes = []

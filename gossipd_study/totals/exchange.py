@@ -1,12 +1,12 @@
-"""The exact total of int64 vectors over a fixed group, one after the other.
+"""Adds the sites' terms over the network, one total after the other.
 
 Theory of operation. Each site fetches its share of every site's masked terms and adds them; then it
 fetches the others' slices of the sum. Requests wait at the other end until their blob exists. Masks
 follow from the stored keys and the total's number, so a site that returns offers the same bytes
 again. A site that has completed a total answers a request for a share with that total.
 
-Training's sum has the same masks, but its own transfers (`sums.transfers`): it gives up on a slow
-member and uses each key once, whereas a total must wait and must be repeatable.
+Secure aggregation has the same masks, but its own transfers (`sums.transfers`): it gives up on a
+slow member and uses each key once, whereas a total must wait and must be repeatable.
 
 Rules kept here:
 - the digest of the terms is stored before they leave. Other terms never get the same number;
@@ -54,7 +54,7 @@ CHANGED = Message(
 
 
 class Totals:
-    """Those of one run. `awaited` are the sites whose blobs are missing now."""
+    """The totals of one run. `awaited` are the sites whose blobs are missing now."""
 
     def __init__(self, local: LocalPeer, group: FixedGroup, journal: Journal) -> None:
         self._local = local
@@ -72,8 +72,9 @@ class Totals:
         return self._secret
 
     async def add(self, number: int, terms: bytes, label: str = "") -> bytes:
-        """The total with this `number`, from 0. All sites need the same length and `label`. Raises
-        TotalFailed, OSError."""
+        """Add this site's terms to the total with this `number`, from 0, and return that total.
+
+        All sites need the same length and `label`. Raises TotalFailed, OSError."""
         group = self._group
         journal = self._journal
         in_thread = trio.to_thread.run_sync
@@ -113,7 +114,7 @@ class Totals:
         return self._journal.read(f"{number}.total")
 
     async def _exchange(self, number: int, name: str, shares: list[bytes]) -> bytes:
-        """All slices in a row."""
+        """Exchange the shares and then the slices. Returns all slices, concatenated."""
         parts = await self._swap(SHARE, number, name, shares)
         if len(parts) > 1:
             own = await trio.to_thread.run_sync(integers.add, parts)
@@ -123,7 +124,7 @@ class Totals:
     async def _swap(
         self, stream: str, number: int, name: str, outgoing: list[bytes]
     ) -> list[bytes]:
-        """Give each site its part. Returns one from each site, or only the whole total."""
+        """Give each site its share or slice. Returns one from each, or only the whole total."""
         group = self._group
         size = len(outgoing[0])
         for site, part in zip(group.sites, outgoing, strict=True):

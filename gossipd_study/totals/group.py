@@ -4,7 +4,8 @@ Rules kept here:
 - a site tells its public key in a signed notice when it is ready for totals. The keys of all sites
   are stored before the first total, and never change. So no two totals differ by a site;
 - a member that replaces a site's has another key, and cannot go on with that site's totals;
-- with secure aggregation, the owner's approved members must make up the smallest group;
+- with secure aggregation, the members that the owner has approved must be enough for the smallest
+  sum group;
 - all sites compute by the lowest version of the totals that any of them had when it made its key,
   so an upgrade within a run changes nothing;
 - a notice says that its site has failed, but not why: the reason may quote its data.
@@ -40,15 +41,14 @@ GROUP_VERSION = "all-check"
 
 
 class SiteState(msgspec.Struct, frozen=True):
-    """A site's notice. `group` is the digest of all keys, once it has stored them. `ended_after`
-    so many totals, it needs no more, and signs its `answer` (since 0.4.0)."""
+    """A site's notice about a run's totals."""
 
     key: Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES)] = b""
-    group: str = ""
-    ended_after: int | None = None
+    group: str = ""  # the digest of all keys, once the site has stored them
+    ended_after: int | None = None  # the number of totals, once it needs no more
     has_failed: bool = False
     checks_parts: bool = False  # how 0.4.0 says and reads that the version is CHECKED_PARTS
-    answer: Fingerprint | None = None
+    answer: Fingerprint | None = None  # which it signs when it has ended (since 0.4.0)
     version: int = FIRST_TOTALS  # of the totals, when the key was made (since 0.5.0)
 
     @property
@@ -88,7 +88,7 @@ class FixedGroup:
         return members[0] if len(members) == 1 else ""
 
     def site_of(self, peer: str) -> str:
-        """'' for a member outside the group."""
+        """The site of a member; '' for a member outside the group."""
         return next((site for site in self.sites if self.member(site) == peer), "")
 
     @property
@@ -98,7 +98,7 @@ class FixedGroup:
 
     @property
     def digest(self) -> str:
-        """Names the run and the keys."""
+        """The digest of the run and the keys."""
         return hashlib.sha256(self.run.encode() + b"".join(self.keys)).hexdigest()
 
     def states(self) -> dict[str, SiteState]:
@@ -128,8 +128,9 @@ class FixedGroup:
             self._local.touch()
 
     async def join(self) -> X25519PrivateKey:
-        """Wait until the group is fixed, and return this site's secret. Raises TotalFailed,
-        OSError."""
+        """Wait until the group is fixed, and return this site's secret.
+
+        Raises TotalFailed, OSError."""
         journal = self._journal
         in_thread = trio.to_thread.run_sync
         if len(self.sites) < (least := 3 if self._needs_approval else 2):
@@ -168,7 +169,7 @@ class FixedGroup:
 
     @property
     def lacks_approval(self) -> bool:
-        """Whether too few of the sites' members count for this owner."""
+        """Whether this owner has approved too few of the sites' members."""
         approvals = self._local.approvals
         if not self._needs_approval or approvals.named is None:
             return False

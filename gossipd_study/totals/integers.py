@@ -1,6 +1,6 @@
 """Mask and add vectors of little-endian int64, modulo 2**64. No I/O.
 
-As in training's sum, terms are cut into one share for each site, and each share ends with a zero
+As in a secure sum, terms are cut into one share for each site, and each share ends with a zero
 that shows whether the masks have cancelled. The daemon does this itself, so that a script's totals
 need no learner, and a job's code never sees a key. It has no numpy: a piece of a vector is one
 Python integer, whose words are added at once (Warren, Hacker's Delight, 2-18).
@@ -67,7 +67,7 @@ def shares_of(
 
 
 def add(vectors: Sequence[Payload], subtracted: Sequence[Payload] = ()) -> bytes:
-    """Of vectors of equal length."""
+    """Add int64 vectors of equal length, and subtract others, modulo 2**64."""
     pieces = []
     size = len(vectors[0])
     for at in range(0, size, PIECE):
@@ -83,13 +83,13 @@ def add(vectors: Sequence[Payload], subtracted: Sequence[Payload] = ()) -> bytes
 
 
 def cut(slices: bytes, sites: int) -> list[bytes]:
-    """Each site's slice, from all of them in a row."""
+    """Cut the concatenated slices into one for each site."""
     size = len(slices) // sites
     return [slices[at : at + size] for at in range(0, len(slices), size)]
 
 
 def total_in(slices: bytes, sites: int, size_bytes: int) -> bytes:
-    """The total, from all slices in a row. Raises TotalFailed."""
+    """Return the total that the concatenated slices hold. Raises TotalFailed."""
     parts = cut(slices, sites)
     if any(any(part[-WORD:]) for part in parts):
         raise TotalFailed(Message("the sites' masks do not cancel", REPEAT))

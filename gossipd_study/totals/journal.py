@@ -16,7 +16,7 @@ TIMES_KEY = "answer_times"  # in the store: see `study_run.answer_times`
 
 
 def remove_journals(data_dir: Path) -> None:
-    """Remove those of all runs, whose secrets may have masked other terms. Logs a failure."""
+    """Remove all runs' journals, whose secrets may have masked other terms. Logs a failure."""
     try:
         for folder in (data_dir / "totals").glob("*"):
             remove_tree(folder)
@@ -35,14 +35,14 @@ class Journal:
         return os.path.exists(self._folder / name)
 
     def read(self, name: str) -> bytes:
-        """Empty if there is none."""
+        """Return a stored value; b'' if there is none."""
         try:
             return (self._folder / name).read_bytes()
         except FileNotFoundError:
             return b""
 
     def keep_first(self, name: str, value: bytes) -> bytes:
-        """The value that has this name. If there is none yet, `value` is stored and returned."""
+        """Store `value` unless this name has one already, and return the stored value."""
         if stored := self.read(name):
             return stored
         make_private_folder(self._folder)

@@ -1,7 +1,8 @@
-"""Compare a study's sites with those of earlier totals. Their difference is a site's part.
+"""Compare a study's sites with those of earlier totals.
 
-A site that had no part in the last version of a study cannot know whether that had totals, so it
-is told what follows if it had.
+If the groups of two totals differ by a site, the totals differ by that site's terms. A site that
+was not in the last version of a study cannot know whether that had totals, so it is told what
+follows if it had.
 """
 
 from __future__ import annotations

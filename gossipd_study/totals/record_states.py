@@ -28,13 +28,13 @@ MAX_BYTES = 16 << 20
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """`path` is the file of its rows. It `is_own` if the job that asks has stored it."""
+    """One approved state of the records."""
 
-    path: Path
+    path: Path  # the file of its rows
     approved_at: float
     job: str
     digest: str
-    is_own: bool
+    is_own: bool  # whether the job that asks has stored it
 
     @property
     def cells_path(self) -> Path:

@@ -72,7 +72,7 @@ OR_WITHOUT = Remedy(
 
 
 def stored_answer(store: JobStore, run: str) -> dict[str, Any]:
-    """As in `gossipd_study.answer.stored`; empty if there is none."""
+    """Return a run's answer, as `gossipd_study.answer.stored` describes it; {} if there is none."""
     answer: dict[str, Any] = json.loads(store.get(_key(run), "{}"))
     return answer
 
@@ -146,7 +146,7 @@ class StudyRun:
                 await trio.sleep_forever()
 
     def close(self) -> None:
-        """Another run has begun."""
+        """End `keep`, because another run has begun."""
         self.collect_signatures()
         self._scope.cancel()
 
@@ -261,7 +261,9 @@ class StudyRun:
 
     @property
     def _is_outside(self) -> bool:
-        """Also true of a member that has replaced another one, or was restored, after the end."""
+        """Whether this member is outside the group.
+
+        So is a member that has replaced another one, or was restored, after the end."""
         states = self.group.states()
         own = self.group.own
         if self._has_lost_answer:
@@ -280,7 +282,7 @@ class StudyRun:
         return has_ended and not self.answer and not self._journal.has("keys")
 
     async def end(self, answer: dict[str, Any]) -> None:
-        """This site needs no more totals. Raises StoreFailed."""
+        """Store and sign the answer: this site needs no more totals. Raises StoreFailed."""
         sites = self.group.sites
         store = self._local.store
         count = self.totals.count

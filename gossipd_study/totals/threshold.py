@@ -1,4 +1,4 @@
-"""Decides which threshold for small numbers this site brings to the totals of a run.
+"""Decides which threshold for small cells this site brings to the totals of a run.
 
 It is the owner's share.least_records, unless the job asks for a lower one and the owner has
 expressly approved that for this run (`board.Approval.lowered_for`).

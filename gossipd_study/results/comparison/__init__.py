@@ -1,7 +1,8 @@
 """What joining has brought to this owner: the program behind `gossipctl compare`.
 
-The joint model stands beside one that is trained on this peer's data alone, one that is trained
-from the joint model (`at home`), and the constant answer.
+It compares the joint model of the `last` round and of the `best` one with three others: `alone` is
+trained on this peer's data only, `at home` is the joint model fine-tuned on them, and `constant` is
+the constant answer. Start reading at `models`.
 
 Rules kept here:
 - no model is reported on records that chose it. `alone` and `at home` are tuned on training records

@@ -12,7 +12,7 @@ from gossipd_study.results.comparison.scripts import compared_script
 
 
 def answer(question: Compare) -> dict[str, Any]:
-    """Raises LearnerError, SchemaError, OSError."""
+    """Compare a built-in job's models, or a script's. Raises LearnerError, SchemaError, OSError."""
     folder = Path(question.folder)
     if question.is_script:
         return compared_script(folder)

@@ -21,7 +21,7 @@ PENALTY_STEP = 4.0  # a job's optimizer.penalty is also tried so much weaker and
 MIN_STEPS = 1000
 MAX_ROUNDS = 300
 MAX_PASSES = 100
-# The model that is taken home trains this share of the job's rounds, with this share of its rate.
+# The model `at home` trains this share of the job's rounds, with this share of its rate.
 HOME_ROUNDS = 0.1
 HOME_RATE = 0.1
 # The linear model is trained until it has converged. Adam needs no scale of inputs or loss for it.
@@ -34,8 +34,10 @@ LINEAR_MIN_STEPS = 5
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A job without neighbours. It is tried with each of the `penalties`, in addition to its own,
-    and for several lengths up to its rounds."""
+    """A job without partners.
+
+    It is tried with each of the `penalties`, in addition to its own, and for several lengths up to
+    its rounds."""
 
     job: Job
     penalties: tuple[float, ...] = (0.0,)
@@ -57,10 +59,10 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
     rounds = min(max(trained, least) if trained else job.training.rounds, max(MAX_ROUNDS, passes))
     penalties = tuple(penalty / records for penalty in PENALTIES)
     optimizer = job.optimizer
-    if optimizer.schedule == "constant":  # no neighbour averages the noise of the last steps away
+    if optimizer.schedule == "constant":  # no partner averages the noise of the last steps away
         optimizer = replace(optimizer, schedule="cosine")
     own = [Candidate(_local(job, optimizer, rounds, steps), penalties)]
-    if optimizer.penalty:  # it follows the records already, so its neighbours are enough
+    if optimizer.penalty:  # it scales with the records already, so nearby values are enough
         own = [
             Candidate(
                 _local(job, replace(optimizer, penalty=factor * optimizer.penalty), rounds, steps),
@@ -82,8 +84,10 @@ def for_alone(job: Job, data: Dataset, trained: int) -> list[Candidate]:
 
 
 def for_home(job: Job, data: Dataset, trained: int) -> list[Candidate]:
-    """Fine-tuning of a joint model that has `trained` rounds. A penalty for this site's few records
-    would make it forget those of the others; the length keeps it from overfitting instead."""
+    """The fine-tuning of a joint model that has `trained` rounds.
+
+    A penalty for this site's few records would make it forget those of the others. The short
+    training keeps it from overfitting instead."""
     rate = HOME_RATE * job.optimizer.lr
     job = _of_one_site(job, data)
     optimizer = replace(job.optimizer, lr=rate, schedule="constant", warmup_steps=0, penalty=0.0)

@@ -124,8 +124,10 @@ def result(
     is_alone_finished: bool = True,
     only: Collection[str] | None = None,
 ) -> dict[str, Any]:
-    """The comparison of models by their outputs on all held-out records. Those of `choosing` (bool
-    [n]) have chosen the best model, and with `is_last_chosen` when training ended."""
+    """Compare models by their outputs on all held-out records.
+
+    The records in `choosing` (bool [n]) have chosen the best model. With `is_last_chosen`, they
+    have also decided when training ended."""
     records = seen[CONSTANT]
     names = [*classes] or [str(number) for number in range(records.width)]
     others = {model: predictions.only(~choosing) for model, predictions in seen.items()}
@@ -157,8 +159,9 @@ def result(
 def counts(
     scoring: Scoring, y: Tensor, groups: Tensor | None, classes: Sequence[str]
 ) -> dict[str, Any]:
-    """The numbers of records, groups and events, and the first two for each class. A label makes
-    two classes: the records with it, and those without it."""
+    """Count the records, groups of records and events, and the first two also for each class.
+
+    A label makes two classes: the records with it, and those without it."""
     group = torch.arange(len(y)) if groups is None else torch.unique(groups, return_inverse=True)[1]
     count = int(group.max()) + 1
     totals: dict[str, Any] = {"records": len(y), "groups": count, "events": None, "classes": []}

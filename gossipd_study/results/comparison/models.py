@@ -59,7 +59,8 @@ def compared(
     export: bool = False,
     only: Collection[str] | None = None,
 ) -> dict[str, Any]:
-    """The result of a comparison (`figures`), for the files that the daemon wrote into `folder`.
+    """Return a comparison (`figures`) for the files that the daemon wrote into `folder`.
+
     `train` names the models to train, and `export` writes them there as NAME.safetensors. `only`:
     the figures that are wanted, None for all. Raises LearnerError."""
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
@@ -193,8 +194,7 @@ def _export(
     about: dict[str, Any],
     comparison: dict[str, Any],
 ) -> None:
-    """Write a model as the learner would, with its name and the figures of the comparison, as far
-    as they rest on enough records."""
+    """Write a model as the learner would, with its name and the figures that are not withheld."""
     job = tuned_model.choice.candidate.job
     model = comparison["models"][name]
     least = about.get("least_records", MIN_RECORDS)

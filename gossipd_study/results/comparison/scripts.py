@@ -1,8 +1,8 @@
-"""The comparison of a training script's models, from the outputs that its `evaluate` gave for each
-(`gossipd.script.metrics.comparison`).
+"""Compares a script's models, from the outputs that its `evaluate` gave for each.
 
-gossipd cannot see which records a script holds out. So it checks what it can: the script must give
-the same targets for all models, and for the joint model the figures that it gave in the network.
+`gossipd.script.metrics.comparison` writes those outputs. gossipd cannot see which records a script
+holds out. So it checks what it can: the script must give the same targets for all models, and for
+the joint model the figures that it gave in the network.
 """
 
 from __future__ import annotations
@@ -42,8 +42,10 @@ OTHER_FIGURES = (
 
 
 def compared_script(folder: Path) -> dict[str, Any]:
-    """The result of a comparison (`figures`). about.json has the `job`, its `round`, whether there
-    were `partners`, and the figures that are `expected` of the last model. Raises LearnerError."""
+    """Return a comparison (`figures`) for the outputs in `folder`. Raises LearnerError.
+
+    Its about.json has the `job`, its `round`, whether there were `partners`, and the figures that
+    are `expected` of the last model."""
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     job = job_from_json(about["job"], source="the job", limit=MAX_WHOLE_JOB_BYTES)
     scoring = scoring_of(job, data.load(job.data, "none", "", job.seed))

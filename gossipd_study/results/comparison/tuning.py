@@ -1,8 +1,8 @@
 """Pick the best of some ways to train by cross-validation on the training records, and train it.
 
 Rules kept here:
-- held-out records are never looked at, and a group stays in one fold;
-- few records are validated in FOLDS folds, many in one part. All folds and penalties of a small
+- held-out records are never looked at, and a group of records stays in one fold;
+- few records are validated in FOLDS folds, many in a single one. All folds and penalties of a small
   model train at once, as the peers of the laboratory do;
 - with few validation records the loss decides, because it varies less than the main figure;
 - the search ends in time for the winner to be trained on all records. If even that does not fit,
@@ -38,7 +38,7 @@ from learner.training.objective import Objective
 from learner.training.trainer import Trainer
 
 FOLDS = 5
-FEW_RECORDS = 2000  # above, one part has enough validation records
+FEW_RECORDS = 2000  # with more, a single fold has enough validation records
 MAX_VALIDATED = 5000
 MAIN_FIGURE_FROM = 1000  # validation records
 AT_ONCE = 1 << 22  # weights of all models that train together
@@ -59,22 +59,19 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Tuned:
-    """The trained model, and how it was picked: from how many that were `tried`, in how many
-    `folds` (0: records were too few). `effort`: the rounds that there was time for, and those of
-    the first candidate. It `is_complete` if there was time for all. It has so many training
-    `records`."""
+    """The trained model, and how it was picked."""
 
     module: nn.Module
     choice: Choice
-    tried: int
-    folds: int
-    effort: tuple[int, int]
-    is_complete: bool
-    records: int
+    tried: int  # how many settings were validated
+    folds: int  # 0 if records were too few
+    effort: tuple[int, int]  # the rounds that there was time for, and those of the first candidate
+    is_complete: bool  # whether there was time for everything
+    records: int  # the number of training records
 
     @property
     def picked(self) -> dict[str, Any]:
-        """For the result of a comparison."""
+        """The chosen settings, for the result of a comparison."""
         job = self.choice.candidate.job
         by_records = job.optimizer.penalty / self.records
         return {
@@ -97,7 +94,8 @@ def tuned(
     start: Found | None = None,
     device: torch.device = CPU,
 ) -> Tuned:
-    """The best model for the training records of `data`, by the time `until` (of time.monotonic).
+    """Train the best model for the training records of `data`, by `until` (time.monotonic).
+
     It begins as `start`, which may also stay as it is, or else as the job's initial model. Raises
     LearnerError."""
     search = _Search(candidates[0], data, scoring, until, start, device)
@@ -119,8 +117,9 @@ def tuned(
 
 
 def folds_of(groups: Tensor, count: int, seed: int) -> list[Tensor]:
-    """The validation records of `count` folds, or of one part, as masks bool [n]. None of them if
-    there are fewer than FOLDS groups."""
+    """Return the validation records of `count` folds, as masks bool [n].
+
+    The list is empty if there are fewer than FOLDS groups of records."""
     distinct, group = torch.unique(groups, return_inverse=True)
     if len(distinct) < FOLDS:
         return []
@@ -289,8 +288,9 @@ def _badness(name: str, of_folds: Sequence[float]) -> float:
 def _rounds(
     trainers: Sequence[Trainer], candidate: Candidate, rounds: int, until: float
 ) -> Iterator[int]:
-    """Train without neighbours, and yield the number of each round that there was time for. Raises
-    LearnerError."""
+    """Train without partners, and yield the number of each round that there was time for.
+
+    Raises LearnerError."""
     running = [algorithms.build(trainer, candidate.job) for trainer in trainers]
     for number in range(1, rounds + 1):
         if time.monotonic() > until:
@@ -304,8 +304,10 @@ def _rounds(
 
 
 class _Penalised:
-    """A trainer's `Computation` with an L2 penalty for each model. Biases and the scales of norms
-    have none: a penalty on them would move the risk of a rare event towards one half."""
+    """A trainer's `Computation` with an L2 penalty for each model.
+
+    Biases and the scales of norms have none: a penalty on them would move the risk of a rare event
+    towards one half."""
 
     def __init__(self, trainer: Trainer, penalties: Sequence[float]) -> None:
         self._compute = trainer.compute

@@ -75,8 +75,9 @@ def risk_by(y: Tensor, until: float) -> float:
 
 
 def _life_table(y: Tensor) -> tuple[Tensor, Tensor, Tensor, Tensor]:
-    """Return each record's place among the distinct times, and for each of these the numbers at
-    risk, of events, and of censored records."""
+    """Return each record's place among the distinct times, and three counts for each time.
+
+    These are the records at risk, the events, and the censored records."""
     _, place, leaving = torch.unique(y[:, 0], return_inverse=True, return_counts=True)
     events = place.bincount(y[:, 1].double())
     return place, len(y) - leaving.cumsum(0) + leaving, events, leaving - events
