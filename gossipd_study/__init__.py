@@ -1,12 +1,23 @@
 """Studies on top of the training daemon: drafts, statistics, totals, the page and reports.
 
-This package imports the core (`cli`, `daemon`, `learner`, `overlay`, `gossipd`), and the core never
-imports it. The core finds it by name at four seams, which docs/reference/architecture.md describes.
+The core never imports this package, and finds it by name at the four seams that
+docs/reference/architecture.md describes. Start reading at `application` and `extension`.
 
-Its parts run in different processes, and load only what that process may load:
+Its modules run in different processes, and load only what that process may load:
 - in the daemon, without numpy and PyTorch: `application`, `extension`, `api`, `page`, `home`,
   `totals` and `site_figures`;
-- in a learner or a child process: `learner_commands`, `statistics`, `drafts` and `results`;
+- in a learner or a child process: `learner_commands`, `statistics`, `withholding`, `drafts` and
+  `results`;
 - in the two programs: `commands` and `report`;
-- in all of them: `answer`, and the questions that the others ask a child process.
+- in all of them: `answer`, and the `questions` that the others ask a child process.
+
+The founder usually drafts and submits a study, and so is also its leader. A *repeat* is a further
+version with the same settings, and an *amendment* is one with others. The *analysis plan* says
+which statistics a study computes, and its *arms* are the values of the column that it compares. A
+figure is *withheld* if it would break the threshold for small cells, which the code calls `least`,
+`least_records` or `min_records`.
+
+The *home page* lists all studies of a user. An *upload* is gossipd's copy of a file or folder that
+the owner has chosen on the page. A *doubt* is a question to the owner about a table's cells, such
+as whether 999 stands for a missing value.
 """

@@ -103,7 +103,7 @@ def ask_again(match: View, chosen: Chosen) -> None:
 
 
 def mark_settled(match: View, unmatched: list[str]) -> None:
-    """If an amendment has changed some columns of the data in use, mark those that need no look."""
+    """If an amendment has changed some columns of the data in use, mark the others as settled."""
     if unmatched:
         for column in match["columns"]:
             column["is_settled"] = column["name"] not in unmatched and not column["problems"]

@@ -1,4 +1,4 @@
-"""The study as its daemon sees it (`daemon.application`), and its state beside the jobs.
+"""Implement `daemon.application` for studies, and hold the study's state that outlives a job.
 
 Every daemon loads this module. So the page, the home page and the checks of an approval are
 imported only when they are used.
@@ -33,13 +33,13 @@ if TYPE_CHECKING:
     from gossipd_study.page.server import PageServer
     from gossipd_study.page.steps.state import Steps
 
-# The id of the job that the current call is about. A step outlives its Node and its LocalJob, since
-# new data replace them, so it cannot hold on to either.
+# The id of the job that the current call is about. A step of the page outlives its Node and its
+# LocalJob, since new data replace them, so it cannot hold on to either.
 MEANT_JOB: ContextVar[str] = ContextVar("meant job", default="")
 
 
 class StudyApplication(Application):
-    """The base class documents the methods that it has too."""
+    """The study's part of a daemon. `Application` documents the inherited methods."""
 
     def __init__(self, config: Config) -> None:
         super().__init__(config)

@@ -5,8 +5,8 @@ Rules kept here:
 - no difference is hidden. A setting that can decide what leaves a site has words of its own. The
   others are listed by their subject;
 - no key of a job's file is shown;
-- a renamed site reads as one dropped and one new, because partners cannot check that it is the
-  same institution.
+- a renamed site reads as one dropped and one new, because the other sites cannot check that it is
+  the same institution.
 """
 
 from __future__ import annotations
@@ -128,7 +128,7 @@ SUBJECTS = {
 }
 ABBREVIATIONS = {"lr": "learning rate"}
 OWN_THRESHOLDS = "as each site has set"  # what statistics.least_records = 0 means
-MAX_VALUE = 200  # characters: a sentence or two, so that an author cannot bury the other changes
+MAX_VALUE = 200  # characters: a sentence or two, so that a leader cannot bury the other changes
 MAX_COLUMNS = 20  # in a sentence; a table may have thousands
 
 Columns = dict[str, dict[str, Any]]
@@ -255,7 +255,7 @@ def _columns(before: Job, now: Job) -> Iterator[str]:
 
 
 def _change_of_column(before: dict[str, Any], now: dict[str, Any]) -> str:
-    """Name the weightiest change of a column, apart from that of the outcome; or ''."""
+    """Name the most important change of a column, apart from that of the outcome; or ''."""
     if _differs(_unordered(before), _unordered(now), MEANING):
         return "Columns with another kind, unit or other values"
     if _differs(before, now, ("values",)):

@@ -60,5 +60,5 @@ class AnalysisPlan:
 
 
 def sites_needed(count: int, *, is_secure: bool) -> int:
-    """How many of a study's sites keep its training going, unless the founder says otherwise."""
+    """Return how many sites a study needs to go on training, unless the founder says otherwise."""
     return count if is_secure else count // 2 + 1

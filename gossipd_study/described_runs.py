@@ -27,7 +27,7 @@ NOT_COMPARED = "What has changed is not known, because one of the two plans is n
 async def describe_runs(
     job: LocalJob, saved_runs: list[SavedRun], *, with_current: bool
 ) -> list[DescribedRun]:
-    """See `Application.describe_runs`."""
+    """Implement `Application.describe_runs`."""
     store = job.local.store
     trained = {saved.run: saved for saved in saved_runs}
     names = {*trained, *await store.in_thread(answer_times, store)}

@@ -47,7 +47,7 @@ LAST_PLAN = "totals_plan"  # in the store: the last job whose records were appro
 
 
 class StudyExtension(Extension):
-    """The base class documents the methods."""
+    """The study's part of one job. `Extension` documents the inherited methods."""
 
     def __init__(self, local: LocalPeer, notices: Notices, board: JobBoard, config: Config) -> None:
         self._local = local
@@ -211,7 +211,7 @@ class StudyExtension(Extension):
     def _amendments(self, posted: PostedJob) -> list[str]:
         """Say how a study differs from the one that the owner approved last.
 
-        A founder, or an owner who is not asked about jobs, may be asked only about the records.
+        The leader, or an owner who is not asked about jobs, may be asked only about the records.
         They read how it differs from the study of their last totals."""
         if not posted.job.study.sites:
             return []

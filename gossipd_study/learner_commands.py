@@ -1,8 +1,8 @@
-"""Computes a study's answer in the learner process, one step for each command of the daemon.
+"""Computes a study's answer in the learner, one total for each command of the daemon.
 
-The answer is the job's statistics and the evaluation of its model. Both are generators that yield
-this site's terms, and need their total over all sites to go on (`statistics.computation`). The
-learner has the data and the daemon has the network, so they take turns:
+The statistics and the evaluation are generators that yield this site's terms, and need their total
+to go on (`statistics.computation`). The learner has the data and the daemon has the network, so
+they alternate:
 
 - `ReadRows` loads the site's table;
 - `CompareRecords` finds how the site's records and totals differ from those that its owner has
@@ -46,10 +46,10 @@ NOT_EVALUATED = (
 
 
 class StudyCommands:
-    """Handles the daemon's commands for one site's part in a study."""
+    """Handles the daemon's commands for a study at one site. Implements `learner.study.Study`."""
 
     def __init__(self, training: Training | None = None) -> None:
-        """Implements `learner.study.Study`; `learner.study.load_study` calls this."""
+        """`learner.study.load_study` calls this."""
         self._table = training.table if training else None
         self._session = training.session if training else None
         self._computation: Computation[dict[str, Any]] | None = None
@@ -145,7 +145,7 @@ class StudyCommands:
             answer.setdefault("records", evaluation.records)
             answer["evaluation"] = evaluation.to_json()
             if evaluation.main in evaluation.figures:
-                answer["standing"] = standing(evaluation)  # whether it beats a constant prediction
+                answer["standing"] = standing(evaluation)  # against the constant answer
         if job.data.columns:
             yield from add_site_notes(answer, self._site_notes, group)
         return answer

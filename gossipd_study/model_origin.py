@@ -28,11 +28,11 @@ NOT_FINAL = (
 
 @dataclass(frozen=True, slots=True)
 class Provenance:
-    """`trainers` are peer ids, None if they are not all known. `continues` are earlier runs."""
+    """What the signatures in a model's file say of its training."""
 
     origin: ModelOrigin
-    trainers: frozenset[str] | None = None
-    continues: tuple[str, ...] = ()
+    trainers: frozenset[str] | None = None  # peer ids; None if they are not all known
+    continues: tuple[str, ...] = ()  # the earlier runs from whose model it started
 
     def run_folders(self, run: str, data_dirs: Sequence[Path]) -> list[str]:
         """List the checkpoint folders of those `data_dirs` that may have trained this run's model.

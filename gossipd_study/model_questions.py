@@ -1,6 +1,7 @@
-"""The questions on an exported model (`learner.questions`). No torch.
+"""What the study asks of child processes about an exported model (`learner.questions`). No torch.
 
-They are apart because their answers are the API's types, which gossipctl's start does not load.
+These are apart from `questions`, because their answers are the API's types, which gossipctl does
+not load at its start.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ class MatchRecords(Question[Shown]):
 
 @dataclass(frozen=True)
 class UsedModel:
-    """An exported model. `site` and `base` are as in `Predict`; a `data_dir` may have the base."""
+    """An exported model, with what it needs to answer."""
 
     file: str
-    site: str = ""
-    base: str = ""
-    data_dir: str = ""
+    site: str = ""  # see `Model.assume_site`
+    base: str = ""  # the folder of the model's base
+    data_dir: str = ""  # a data directory that may have the base
 
 
 @dataclass(frozen=True)

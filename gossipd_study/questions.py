@@ -85,13 +85,12 @@ class ShowDraft(Question[tuple[str, Table]]):
 
 @dataclass(frozen=True)
 class Shown:
-    """`file` and `match` are those of the method steps.state. `given`: the owner's settings that
-    hold for these data; `matching`: their names, values and factors with the proposed ones."""
+    """A preview of data. `file` and `match` are those of the method steps.state."""
 
     file: Table
     match: Table | None = None
-    given: Table = field(default_factory=dict)
-    matching: Table = field(default_factory=dict)
+    given: Table = field(default_factory=dict)  # the owner's settings that hold for these data
+    matching: Table = field(default_factory=dict)  # the owner's matching, with the proposed one
 
 
 @dataclass(frozen=True)
@@ -107,8 +106,10 @@ class ShowData(Question[Shown]):
 
 @dataclass(frozen=True)
 class Predict(Question[Table]):
-    """What the model in `file` says of the `records`: a table, an archive of arrays, a picture or a
-    folder of pictures. Without records (''), the answer has the `facts` about the model."""
+    """What the model in `file` says of the `records`.
+
+    They are a table, an archive of arrays, a picture or a folder of pictures. Without records (''),
+    the answer has the `facts` about the model."""
 
     answered_by = "gossipd_study.results.prediction:answer"
 
@@ -135,14 +136,12 @@ class Predict(Question[Table]):
 
 @dataclass(frozen=True)
 class Compare(Question[Table]):
-    """Compare the joint model in `folder`, as the daemon wrote it, with the models in `train`
-    (None: all), which train for `seconds` at most. With `export`, they are written to the folder.
-    If it `is_script`, the folder has the outputs of a script instead."""
+    """Compare the joint model in `folder`, as the daemon wrote it, with models of this site."""
 
     answered_by = "gossipd_study.results.comparison.answers:answer"
 
     folder: str
-    seconds: float = 0.0
-    train: list[str] | None = None
-    export: bool = False
-    is_script: bool = False
+    seconds: float = 0.0  # the time limit for training
+    train: list[str] | None = None  # the names of the models to train; None for all
+    export: bool = False  # whether to write those models into the folder
+    is_script: bool = False  # the folder has a script's outputs in place of models

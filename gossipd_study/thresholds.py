@@ -1,7 +1,7 @@
-"""The thresholds for small numbers among which a founder chooses. No numpy.
+"""The thresholds for small cells among which a founder chooses. No numpy.
 
-The highest threshold of all sites holds. The founder knows only the own one (`own`, the setting
-share.least_records), so the others are taken to have the default. A study can ask for a lower one.
+The highest threshold of all sites holds. The founder knows only their `own`, so the others are
+taken to have the default. A study can ask for a lower one.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The control API's methods behind the home page: all studies of this daemon's user.
 
 Rules kept here:
-- they reach other data directories, so only the local socket and the home token may call them;
+- they reach other data directories, so only the local socket and the home page's token may call
+  them;
 - a study is entered through a one-time link, whose token holds for that directory alone.
 """
 

@@ -1,4 +1,4 @@
-"""The control API's method for the record of a run, from which a report is made."""
+"""The control API's method for a run's history and provenance, from which a report is made."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""The control API's methods for what joining has brought to each site: the figures of `gossipctl
-compare`, and the table of all sites whose owners show theirs."""
+"""The control API's methods that keep, show and list the sites' results of `gossipctl compare`."""
 
 from __future__ import annotations
 

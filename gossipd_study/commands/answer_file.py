@@ -1,4 +1,4 @@
-"""The CSV file of `gossipctl predict --output`, of any length.
+"""Writes the CSV file of `gossipctl predict --output`, of any length.
 
 Nothing is written to it before all records are answered. Until then the answers are in files
 without a name, of which nothing is left even if gossipctl is killed.
@@ -32,8 +32,9 @@ DIGITS = 6  # of a class's probability
 
 
 def unnamed_file(path: Path) -> IO[bytes]:
-    """On the disk of `path`, unless that is a pipe or device: /tmp may be memory, and is not where
-    the owner keeps patients' data. Raises OSError."""
+    """Open a temporary file on the disk of `path`, unless that is a pipe or device.
+
+    /tmp may be memory, and is not where the owner keeps patients' data. Raises OSError."""
     if path.exists() and not path.is_file():
         return tempfile.TemporaryFile()
     folder = path.resolve().parent
@@ -45,8 +46,10 @@ def unnamed_file(path: Path) -> IO[bytes]:
 
 
 def write_csv(reply: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) -> None:
-    """One line a record, with all probabilities or numbers. If `found` has only the first rows,
-    `lines` have all (`Answered.line`). Raises OSError, ValueError."""
+    """Write one line for each record, with all probabilities or numbers.
+
+    If `reply` has only the first rows, `lines` have all (`Answered.line`). Raises OSError,
+    ValueError."""
     rows = reply["rows"]
     portions = map(Answered.of_line, lines) if "count" in reply else [Answered.of_rows(rows)]
     is_class = task_named(reply["target"]).has_classes
@@ -67,13 +70,13 @@ def write_csv(reply: dict[str, Any], path: Path, lines: Iterable[bytes] = ()) ->
             raise ValueError(f"{count} of {reply['count']} have arrived; try again")
         whole.seek(0)
         with written(path) as file:
-            # Without a mark, Excel takes the letters of UTF-8 for others.
+            # Without a byte order mark, Excel takes the letters of UTF-8 for others.
             file.write(b"" if is_ascii else codecs.BOM_UTF8)
             shutil.copyfileobj(whole, file)
 
 
 def _columns(some: Answered, truth: Any, *, is_class: bool) -> list[tuple[str, Iterable[Any]]]:
-    """The names and cells. `truth`: any record's right answer, None if no record has one."""
+    """Return each column's name and cells. `truth` is any record's right answer, or None."""
     texts: list[tuple[str, Any]] = [("record", some.record), *some.kept.items()]
     if is_class:
         texts.append(("answer", some.answer))
@@ -92,13 +95,13 @@ def _columns(some: Answered, truth: Any, *, is_class: bool) -> list[tuple[str, I
 
 
 def _as_texts(cells: Sequence[str]) -> Iterable[Any]:
-    """`as_text` of each. One look at all of them tells that most columns need no change."""
+    """Apply `as_text` to each cell. Most columns need no change, which one quick check finds."""
     joined = " " + " ".join(cells)
     is_plain = joined.isprintable() and not any(f" {sign}" in joined for sign in FORMULAS)
     return cells if is_plain else map(as_text, cells)
 
 
 def as_text(cell: str) -> str:
-    """Text that a spreadsheet would compute, or a terminal obey, stays text."""
+    """Escape a cell that a spreadsheet would compute, or a terminal would obey."""
     plain = CONTROLS.sub(lambda match: printable(match[0]), cell)
     return f"'{plain}" if cell.startswith(FORMULAS) and not NUMBER.fullmatch(cell) else plain

@@ -1,4 +1,4 @@
-"""`gossipctl compare`: what joining has brought to this site, and the models that it trains."""
+"""`gossipctl compare`: compare the joint model with models that this site trains by itself."""
 
 from __future__ import annotations
 
@@ -86,14 +86,15 @@ def _compare(target: Target, arguments: Arguments) -> None:
 
 
 def joint_figures(target: Target) -> ModelComparison:
-    """A comparison without training: of the last and the best model, and the constant answer.
+    """Compare the last and the best model with the constant answer, without training.
+
     Raises ControlError, also for the job of a training script."""
     with gathered(target) as folder:
         return studied(folder, train=[])
 
 
 def _models(target: Target, limit_s: float, into: Path | None) -> ModelComparison:
-    """The comparison of a job's models. Raises ControlError."""
+    """Compare the models of a built-in job. Raises ControlError."""
     if into is not None:
         with write_errors(into):  # before the training
             into.mkdir(parents=True, exist_ok=True)
@@ -106,8 +107,7 @@ def _models(target: Target, limit_s: float, into: Path | None) -> ModelCompariso
 
 
 def _script(target: Target, script: list[str]) -> ModelComparison:
-    """The comparison of a training script that runs alone with the job's model. Raises
-    ControlError."""
+    """Run a script alone, and compare its model with the joint one. Raises ControlError."""
     began = time.monotonic()
     history = history_of(target)
     together = _last_figures(history)

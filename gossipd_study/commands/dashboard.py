@@ -47,7 +47,7 @@ def opens_browser(url: str) -> bool:
 
 
 def link(answer: DashboardLink) -> str:
-    """`gossipctl dashboard`."""
+    """Format the answer of `gossipctl dashboard`."""
     return (
         f"open this address within {duration(answer['valid_s'])}; it works once:\n{answer['url']}"
     )

@@ -205,8 +205,9 @@ def _with_recoding(settings: dict[str, Any], name: str, cell: str, meaning: str)
 
 
 def look(question: Question[Answer]) -> Answer | None:
-    """Ask about data in a child process, which may need PyTorch. Returns None if they cannot be
-    used, and prints the reason."""
+    """Ask about data in a child process, which may need PyTorch.
+
+    If they cannot be used, it prints the reason and returns None."""
     from learner.programs import ProgramFailed, ask
     from learner.protocol.libraries import NO_TORCH, lacks_torch
 

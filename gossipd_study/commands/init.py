@@ -168,7 +168,7 @@ def _own_settings(question: DraftJob) -> str:
 
 
 def _explained(arguments: argparse.Namespace) -> dict[str, str]:
-    """Files with every setting."""
+    """Return the texts of both files with every setting explained, by their names."""
     from daemon.config.settings import Config
     from learner.job.settings import Job
     from learner.schema import commented_toml, toml_value

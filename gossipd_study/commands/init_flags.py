@@ -19,7 +19,7 @@ MAX_RECORDS = 10**12  # as training.rows
 
 
 def add_flags(init: argparse.ArgumentParser) -> None:
-    """Declare them."""
+    """Declare all flags of the command."""
     for add in (_add_data, _add_time, _add_study, _add_privacy, add_codebook, add_notation):
         add(init)
     add_plan(init)
@@ -228,7 +228,7 @@ def _classes(text: str) -> list[str]:
 
 
 def _base(text: str) -> str:
-    """A folder as its whole path, which no name on the hub is."""
+    """Make a folder's path absolute, so that it cannot be taken for a name on the hub."""
     if text != "none" and (is_folder(text) or os.path.isdir(text)):
         return os.path.abspath(os.path.expanduser(text))
     return text
@@ -262,7 +262,7 @@ def _check_flags(arguments: argparse.Namespace) -> None:
 
 
 def _settle_sites(arguments: argparse.Namespace) -> None:
-    """The roster, and how many of its sites keep training going. Exits if they do not fit."""
+    """Set the roster, and how many of its sites training needs. Exits if they do not fit."""
     from learner.job.sections.study import site_name, why_no_sites
     from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 
@@ -286,7 +286,7 @@ def _settle_sites(arguments: argparse.Namespace) -> None:
 
 
 def _settle_owners(arguments: argparse.Namespace) -> None:
-    """The owners of a job with secure aggregation. Exits if they are too few or too many."""
+    """Set --owners for secure aggregation. Exits if they are too few or too many."""
     from learner.job.secure_sums import MAX_MEMBERS, MIN_MEMBERS
 
     if not arguments.has_owners:

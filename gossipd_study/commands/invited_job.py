@@ -27,8 +27,10 @@ JOINED = "If you have joined with it, your daemon has checked your data: gossipc
 
 
 def invited_job(argument: str, name: str) -> tuple[Job, tuple[str, ...]]:
-    """The job with this name ('' for the one that a new member trains), and the names of the other
-    jobs. `given` is a ticket, or - for standard input. Raises ControlError."""
+    """Return the job with this name, and the names of the other jobs. Raises ControlError.
+
+    `argument` is a ticket, or - for standard input. The name '' stands for the job that a new
+    member trains."""
     try:
         preview = trio.run(ask_for_job, Tcp(), _ticket(argument), name)
     except IssuerAway as error:

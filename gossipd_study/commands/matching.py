@@ -129,7 +129,7 @@ def confirmation(matching: Matching, name: str) -> str:
 
 
 def side_by_side(proposal: Proposal) -> Iterator[str]:
-    """Each of the job's columns above the owner's. The lines are not escaped."""
+    """Yield each of the job's columns above the owner's. The lines are not escaped."""
     shown = [
         match for at, match in enumerate(proposal.matches) if at < SHOWN_COLUMNS or _changes(match)
     ]
@@ -149,7 +149,7 @@ def side_by_side(proposal: Proposal) -> Iterator[str]:
 
 
 def warnings(proposal: Proposal) -> list[str]:
-    """What only the owner can judge. The lines are not escaped."""
+    """List the doubts, which only the owner can judge. The lines are not escaped."""
     lines = []
     for match in proposal.matches:
         for doubt in (*match.doubts, *match.spelling_doubts):

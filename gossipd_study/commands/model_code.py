@@ -39,17 +39,17 @@ QUESTION = "Run this code? [y/N] "
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """The `name` of the function that makes a network ('' for a built-in one), the `text` of its
-    file if it is not imported, and the `reach` to which it is confined."""
+    """The code that makes a model's neural network."""
 
-    name: str = ""
-    text: str = ""
-    reach: Reach | None = None
+    name: str = ""  # of the function; '' for a built-in network
+    text: str = ""  # of the function's file, unless that is imported
+    reach: Reach | None = None  # to which the code is confined
 
 
 def chosen_network(arguments: Arguments, base: str = "") -> Network:
-    """What may run for these arguments; asks the owner if needed. `base` is the folder of the
-    model's base. Raises ControlError, SchemaError."""
+    """Return the code that may run for these arguments, and ask the owner if needed.
+
+    `base` is the folder of the model's base. Raises ControlError, SchemaError."""
     if not arguments.records:
         return Network()
     name, inside = _code_inside(arguments.file)
@@ -74,8 +74,9 @@ def chosen_network(arguments: Arguments, base: str = "") -> Network:
 
 
 def facts_in(file: Path) -> dict[str, Any]:
-    """What a file says of its model, unchecked; {} if it cannot be read. The process that loads the
-    model says what is wrong with a file."""
+    """Return what a file says of its model, unchecked; {} if it cannot be read.
+
+    The process that loads the model says what is wrong with a file."""
     try:
         facts = json.loads(read_metadata(file, MAX_MODEL_HEADER_BYTES)[FACTS])
     except (OSError, ValueError, LookupError, TypeError, RecursionError):
@@ -96,8 +97,9 @@ def _code_inside(file: Path) -> tuple[str, str]:
 
 
 def _reach(arguments: Arguments, base: str) -> Reach:
-    """The model, its base, the records, and what the owner lets all code read. Raises
-    ControlError, SchemaError."""
+    """Allow reading the model, its base, the records, and what the owner lets all code read.
+
+    Raises ControlError, SchemaError."""
     flags = {"node.data_dir": arguments.data_dir} if arguments.data_dir else {}
     config = load_config(arguments.config, flags=flags, environ=os.environ)
     if refusal := unconfined_refusal(config.learner.code, config.file):

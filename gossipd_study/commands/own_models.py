@@ -28,8 +28,9 @@ LOOKED_AT = 10_000  # rounds
 
 
 def export_own(target: Target, path: Path, name: str) -> ExportedModel:
-    """Train a model as `gossipctl compare` does, and write it to a file. The result is that of
-    model.export, and says `which` model it is."""
+    """Train a model as `gossipctl compare` does, and write it to a file.
+
+    The result is that of model.export, and says `which` model it is."""
     with gathered(target) as folder:
         answer = studied(folder, seconds=LIMIT_S, train=[name], export=True)
         if name not in answer["models"]:
@@ -55,7 +56,7 @@ def copy_model(file: Path, path: Path) -> int:
 
 @contextmanager
 def gathered(target: Target) -> Iterator[Path]:
-    """A folder with the joint models, and what the daemon says about them."""
+    """Yield a temporary folder with the joint models, and what the daemon says about them."""
     patient = target._replace(timeout_s=MAX_TIMEOUT_S)
     with tempfile.TemporaryDirectory(prefix="gossipctl-") as name:
         folder = Path(name)
@@ -84,7 +85,7 @@ def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
 
 
 def studied(folder: Path, **wishes: Any) -> ModelComparison:
-    """The comparison of the models in a gathered folder; `wishes` as in `Compare`."""
+    """Compare the models in a `gathered` folder. The keywords are fields of `Compare`."""
     from cli.programs import ask_about  # imported here: few commands need them
     from gossipd_study.questions import Compare
 
@@ -92,7 +93,7 @@ def studied(folder: Path, **wishes: Any) -> ModelComparison:
 
 
 def history_of(target: Target) -> list[StoredRound]:
-    """The newest rounds."""
+    """Return the metrics of the newest rounds."""
     return list(call(target, "metrics.get", {"limit": LOOKED_AT})["history"])
 
 

@@ -1,4 +1,4 @@
-"""The flags of `gossipd init` with which a founder says what the statistics are to answer."""
+"""The flags of `gossipd init` with which a founder states the analysis plan."""
 
 from __future__ import annotations
 

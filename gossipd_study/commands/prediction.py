@@ -1,4 +1,4 @@
-"""What an exported model says of new records: gossipctl predict. It needs no daemon."""
+"""`gossipctl predict`: what an exported model says of new records. It needs no daemon."""
 
 from __future__ import annotations
 
@@ -189,9 +189,11 @@ def check_output(arguments: Arguments) -> None:
 
 
 def own_table_for(arguments: Arguments) -> dict[str, Any]:
-    """What the owner says of the table, in the flags and in the file that the daemon reads, with
-    the matching for the model's job. Older models get the file that their release read, because
-    another one's factors would change their answers. Raises SchemaError."""
+    """Return the owner's settings for the table, with the matching for the model's job.
+
+    They come from the flags, and from the file that the daemon reads. Older models get the file
+    that their release read, because another one's factors would change their answers. Raises
+    SchemaError."""
     from daemon.config.loading import load_config
     from gossipd_study.commands.model_code import facts_in  # imported here: few commands need them
 
@@ -219,8 +221,10 @@ def device_for(arguments: Arguments) -> str:
 
 
 def _base_folder(arguments: Arguments) -> str:
-    """The checked files of the model's base, '' if none is needed. They are found here, because the
-    process that answers may be confined, and shows no progress. Raises ControlError."""
+    """Return the folder with the checked files of the model's base; '' if none is needed.
+
+    They are found here, because the process that answers may be confined, and shows no progress.
+    Raises ControlError."""
     from gossipd.bases.pin import BaseError
     from gossipd.exports.finding import Search
     from gossipd_study.commands.model_code import facts_in  # imported here: few commands need them

@@ -20,7 +20,7 @@ def _has_labels(row: dict[str, Any]) -> bool:
 
 
 def answers(reply: dict[str, Any]) -> str:
-    """`gossipctl predict`."""
+    """Format the answer of `gossipctl predict`."""
     if "facts" in reply:
         return about(reply["facts"])
     rows = reply["rows"]

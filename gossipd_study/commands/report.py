@@ -1,4 +1,4 @@
-"""A run in one file, for a paper, a colleague or the archive: gossipctl report."""
+"""`gossipctl report`: write a run into one file, for a paper, a colleague or the archive."""
 
 from __future__ import annotations
 
@@ -68,8 +68,9 @@ def _report(target: Target, arguments: Arguments) -> None:
 
 
 def _compared(target: Target, facts: Facts) -> Facts:
-    """The facts with the last comparison, if the joint model is still the one that it had. If not,
-    the joint model is measured now, without training another. Raises ControlError."""
+    """Add the last comparison to the facts, if it is of the current joint model.
+
+    Otherwise the joint model is measured now, without training another. Raises ControlError."""
     from gossipd_study.commands.comparison import joint_figures
     from gossipd_study.commands.verdict import picked, verdict
 
@@ -97,8 +98,9 @@ def _compared(target: Target, facts: Facts) -> Facts:
 
 
 def _is_current(comparison: ModelComparison, facts: Facts) -> bool:
-    """Whether a comparison has the run's last model. The average at the end, or an import, changes
-    the model without a further round; its loss shows that."""
+    """Whether a comparison has the run's last model.
+
+    The merge, or an import, changes the model without a further round; its loss shows that."""
     rounds = facts.status.get("round", 0) + facts.status.get("earlier_rounds", 0)
     last = comparison.get("models", {}).get("last")
     if last is None or comparison["round"] < (rounds or facts.last_round):
@@ -111,5 +113,5 @@ def _is_current(comparison: ModelComparison, facts: Facts) -> bool:
 
 
 def shown(answer: dict[str, Any]) -> str:
-    """`gossipctl report`."""
+    """Format the answer of `gossipctl report`."""
     return f"{answer['file']} ({size(answer['size_bytes'])})"

@@ -1,4 +1,4 @@
-"""The answer of a whole study, which is the same at every site: gossipctl results."""
+"""`gossipctl results`: show a study's answer."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def add_commands(commands: Commands) -> None:
 
 
 def shown(answer: StudyResults) -> str:
-    """`gossipctl results`. Plots are only in the report."""
+    """Format the answer of `gossipctl results`. Plots are only in the report."""
     # Imported here: few commands need it.
     from daemon.version import VERSION
     from gossipd_study.report.limits import limits_of_answer

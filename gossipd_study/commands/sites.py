@@ -37,6 +37,7 @@ def add_commands(commands: Commands) -> None:
 
 def keep(target: Target, answer: ModelComparison) -> None:
     """Let the daemon keep an answer of `gossipctl compare`, for the report and the table of sites.
+
     Older daemons keep a part of it, or nothing. Raises ControlError."""
     means = {name.replace(" ", "_"): figure for name, figure in answer["all"].items()}
     result = {name: answer[name] for name in ("figure", "records", "round")} | means
@@ -66,7 +67,7 @@ def _sites(target: Target, arguments: Arguments) -> None:
 
 
 def sites(answer: WordedSiteTable) -> str:
-    """`gossipctl sites`."""
+    """Format the answer of `gossipctl sites`."""
     worded = in_words(answer, is_narrow=True)
     parts = [textwrap.fill(note, WIDTH) for note in [*worded.notes, *worded.hints]]
     if worded.rows:

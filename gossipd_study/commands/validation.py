@@ -1,4 +1,4 @@
-"""How well an exported model does on records with outcomes: gossipctl validate. No daemon."""
+"""`gossipctl validate`: judge an exported model on records with outcomes. It needs no daemon."""
 
 from __future__ import annotations
 

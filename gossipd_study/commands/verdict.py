@@ -26,7 +26,7 @@ NOBODY = "Nobody has trained with you yet. Later, this shows what joining has br
 
 
 def comparison(answer: ModelComparison) -> str:
-    """`gossipctl compare`."""
+    """Format the answer of `gossipctl compare`."""
     if "models" not in answer:
         return _of_numbers(answer)
     models = {name: answer["models"][name] for name in MODELS if name in answer["models"]}
@@ -220,7 +220,7 @@ def _records(counts: RecordCounts, answer: ModelComparison) -> str:
 
 
 def _of_numbers(answer: ModelComparison) -> str:
-    """Of a script that gives no outputs."""
+    """Format the comparison of a script that gives only figures, and no outputs."""
     write = percent if answer["figure"] == "accuracy" else number
     meanings = {"alone": MODELS["alone"], "together": MODELS["last"]}
     rows = [(write(answer["all"][name]["mean"]), text) for name, text in meanings.items()]

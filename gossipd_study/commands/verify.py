@@ -41,7 +41,7 @@ def _verify(target: Target, arguments: Arguments) -> None:
 
 
 def checked(path: Path) -> dict[str, Any]:
-    """What a file has proved. Raises ControlError."""
+    """Check a file's signatures, and return what they prove. Raises ControlError."""
     from daemon.job.provenance.sealing import UNSIGNED, NotVerified, verify  # loads cryptography
     from gossipd_study.totals.signatures import verify_answer
 
@@ -96,7 +96,7 @@ def _shown_study(answer: dict[str, Any]) -> str:
 
 
 def shown(answer: dict[str, Any]) -> str:
-    """`gossipctl verify`."""
+    """Format the answer of `gossipctl verify`."""
     if "signatures" in answer:
         return _shown_study(answer)
     exporter = answer["exported_by"]

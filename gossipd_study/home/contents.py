@@ -64,12 +64,11 @@ UNFINISHED = re.compile(r"(^|/)\.([^/]+)\.new$")  # as `write_secret` names a fi
 
 @dataclass(slots=True)
 class Contents:
-    """What is `own` goes, each folder after its content. What is `foreign` stays.
+    """The paths in a data directory, by what a deletion does with them."""
 
-    `linked` are the places with gossipd's files to which links among the `own` lead."""
-
-    own: list[Path] = field(default_factory=list)
-    foreign: list[Path] = field(default_factory=list)
+    own: list[Path] = field(default_factory=list)  # are deleted; a folder follows its content
+    foreign: list[Path] = field(default_factory=list)  # stay
+    # The places with gossipd's files to which links among the `own` lead.
     linked: list[Path] = field(default_factory=list)
 
 

@@ -60,7 +60,7 @@ NOT_READ = Message(
 )
 TELL_THEM = "No other site could be told now. Write to them that you have withdrawn."
 NO_DRAFT = "There is no draft of a further study with these sites. Look at the list again."
-MAX_NAMES = 20  # of the owner's files in one folder; more would bury the rest of the plan
+MAX_NAMES = 20  # of the owner's files in one folder; more would bury the rest of the text
 
 
 def plan(directory: Directory) -> DeletionPlan:

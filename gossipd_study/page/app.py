@@ -1,4 +1,4 @@
-"""The dashboard's web server, as an ASGI application: its files, and the control API's websocket.
+"""The page's web server, as an ASGI application: its files, and the control API's websocket.
 
 The page needs no framework and no build step. bokeh draws its charts, because it is the lightest
 library that a Python package carries whole.

@@ -45,18 +45,19 @@ class NotMade(NotAdmitted):
 
 @dataclass(frozen=True, slots=True)
 class Downloads:
-    """Of the daemon with this data directory, control socket and `learner.device`."""
+    """Makes files for the daemon with this data directory, control socket and `learner.device`."""
 
     data_dir: Path
     socket: Path
     device: str = "auto"
 
     async def make(self, kind: str, query: Mapping[str, str], folder: Path) -> tuple[Path, str]:
-        """A file in `folder`, and what the owner should know of it. `query` may name the `job`
-        and a `run`, with the `label` by which the page calls it, and may ask for the
-        `last_complete` model. For predictions it has the `upload`, and may have the FLAGS, a
-        `sheet`, and codes for `missing` values, separated by semicolons. Raises NotAdmitted,
-        NoUpload."""
+        """Make a file in `folder`, and return it with what the owner should know of it.
+
+        `query` may name the `job` and a `run`, with the `label` by which the page calls it, and may
+        ask for the `last_complete` model. For predictions it has the `upload`, and may have the
+        FLAGS, a `sheet`, and codes for `missing` values, separated by semicolons. Raises
+        NotAdmitted, NoUpload."""
         if kind not in NAMES or "\0" in "".join(query.values()):
             raise NotAdmitted(404, f"the downloads are {', '.join(NAMES)}\n")
         file = folder / NAMES[kind]

@@ -1,11 +1,12 @@
-"""Who may use the dashboard: one-time links, and the browsers that opened them.
+"""Who may use the page: one-time links, and the browsers that opened them.
 
 Rules kept here:
 - a link works once, within LINK_S, and only for a program of the user who asked for it: other users
   of the machine can see a browser's command line. Where the system does not name a connection's
   user, the link alone suffices;
 - a browser that opened one gets a token, which it keeps as long as the tab is open;
-- that token holds for this data directory. A link of `gossipd open` also gives a home token;
+- that token holds for this data directory. A link of `gossipd open` also gives a *home token*, for
+  the home page;
 - all are kept in memory only, and never logged.
 """
 
@@ -65,7 +66,7 @@ class Sessions:
     def invite(
         self, right: Right, user: int | None, who: str = "", opening: Opening | None = None
     ) -> str:
-        """The code of a new link, for programs of the user with this number. `who` asks for it."""
+        """Make a link for programs of this `user`, and return its code. `who` asks for it."""
         code = secrets.token_urlsafe(24)
         self._links.append(
             _Link(code, Caller(right, PAGE + who), user, trio.current_time() + LINK_S, opening)
@@ -74,9 +75,9 @@ class Sessions:
         return code
 
     def begin(self, code: str, user: int | None) -> Session | None:
-        """The token and permissions of the browser that opened a link; None if the link does not
-        work (any more).
-        `user`: whose browser it is, None if not known."""
+        """Exchange a link's code for a session; None if the link does not work (any more).
+
+        `user` says whose browser it is, None if that is not known."""
         now = trio.current_time()
         self._links = [link for link in self._links if link.ends_at > now]
         links = [link for link in self._links if _equal(link.code, code)]

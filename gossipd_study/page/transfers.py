@@ -41,7 +41,7 @@ MAX_NOTES = 8000  # characters, because browsers limit the size of headers
 
 @dataclass(frozen=True, slots=True)
 class PageTransfers:
-    """They share their temporary folders and their limit with the control API's `transfers`."""
+    """Serves uploads and downloads, within the folders and the limit of the API's `transfers`."""
 
     transfers: Transfers
     uploads: Uploads

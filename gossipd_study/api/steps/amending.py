@@ -1,4 +1,4 @@
-"""The control API's methods that reopen a study's plan, and with which partners follow a new one.
+"""The control API's methods with which a founder amends a study, and the other sites follow.
 
 An amendment is drafted and submitted like a new study (`founding`). Until then nothing is sent, the
 current run goes on, and steps.cancel discards it.

@@ -1,7 +1,4 @@
-"""The approval as the page shows it: the terminal's warnings, summary and details.
-
-The functions take an answer of `job.show`.
-"""
+"""The approval as the page shows it: the terminal's warnings, summary and details."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from gossipd_study.page.steps.uploads import without_paths
 
 
 def view_of(answer: ShownJob, neighbours: int, *, is_whole: bool = True) -> StudyTerms:
-    """Unless it `is_whole`, only the members are to be approved."""
+    """Lay out an answer of `job.show`. Unless it `is_whole`, only the members need approval."""
     shown = printable_answer(answer)
     code = answer.get("code") if is_whole else None
     shown["private_data"] = without_paths(shown["private_data"])

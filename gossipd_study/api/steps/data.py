@@ -70,7 +70,7 @@ IN_A_STUDY = "This page has a study already. Paste the invitation under “All s
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """How a file is written, where it does not tell."""
+    """What the owner says of how a file is written, where the file does not show it."""
 
     sheet: str | None = None
     decimal: Literal["", ".", ","] | None = None
@@ -130,7 +130,7 @@ async def read_invitation(
 
 
 async def _parsed(text: str) -> Job:
-    """In a thread: with thousands of columns it takes seconds."""
+    """Parse a job in a thread, because with thousands of columns that takes seconds."""
     return await trio.to_thread.run_sync(
         lambda: job_from_json(text, source="the study", limit=MAX_WHOLE_JOB_BYTES)
     )
@@ -211,7 +211,7 @@ def source_for(node: Node, chosen: Chosen) -> str:
 
 
 def chosen_data(node: Node) -> Chosen:
-    """Raises RpcError if there are none."""
+    """Return the chosen data. Raises RpcError if there are none."""
     if (chosen := steps_of(node).state.chosen) is None:
         raise wrong("upload", "Choose your data first.")
     return chosen
@@ -358,7 +358,7 @@ def check_answered(state: State) -> None:
 
 
 async def join_as_partner(node: Node, ticket: str) -> None:
-    """A partner opens no port, unless its owner has given it an address."""
+    """Join as an invited site. It opens no port, unless its owner has given it an address."""
     settings = node.config.overlay
     hosts = [split_address(address)[0] for address in read_ticket(ticket).addresses]
     host = {} if all(map(is_loopback, hosts)) else {"host": "*"}  # as `gossipd start --join` does

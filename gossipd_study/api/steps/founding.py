@@ -301,7 +301,7 @@ async def _drafted(node: Node, form: Form) -> tuple[DraftJob, str, View]:
 
 
 async def _planned(node: Node) -> tuple[Job, View]:
-    """The form's job, and its draft for the page. Raises RpcError, ProgramFailed."""
+    """Return the form's job, and its draft for the page. Raises RpcError, ProgramFailed."""
     steps = steps_of(node)
     form = steps.state.form
     _question(node, form)  # the errors of earlier steps come first
@@ -343,7 +343,7 @@ def _plan(form: Form, draft: View) -> AnalysisPlan:
 
 
 def _study(form: Form) -> Study:
-    """Raises RpcError."""
+    """Return the form's checked section [study]. Raises RpcError."""
     purpose = "\n".join(map(one_line, form.purpose.strip().splitlines()))
     if not one_line(form.title):
         raise wrong("title", "Give the study a title. The other sites read it first.")
@@ -355,7 +355,7 @@ def _study(form: Form) -> Study:
 
 
 def _sites(form: Form) -> tuple[str, ...]:
-    """Raises RpcError."""
+    """Return the form's checked roster. Raises RpcError."""
     sites = tuple(filter(None, map(site_name, form.sites)))
     for problem in check_study(Study(sites=sites), "the study"):
         raise wrong("sites", f"{problem.message}.")
@@ -365,7 +365,7 @@ def _sites(form: Form) -> tuple[str, ...]:
 
 
 def _check_options(form: Form, sites: int, *, is_table: bool) -> None:
-    """Raises RpcError."""
+    """Raise RpcError if the form's protections and statistics are not possible together."""
     if form.secure_aggregation and not MIN_MEMBERS <= sites <= MAX_MEMBERS:
         needed = f"Secure aggregation is for {MIN_MEMBERS} to {MAX_MEMBERS} sites"
         raise wrong("secure_aggregation", f"{needed}. Change the sites, or turn it off.")

@@ -1,4 +1,4 @@
-"""What an amendment needs beyond a first submission.
+"""Makes an amendment the next version of a study, and posts it.
 
 Rules kept here:
 - it is posted like any other version, so each site's approval, privacy budget and comparison of
@@ -124,8 +124,10 @@ async def change_of_records(job: LocalJob, amended: Job, data: DataSettings) -> 
 
 
 async def submit_amendment(node: Node, amended: Job, data: DataSettings, data_digest: str) -> Node:
-    """Post an amendment with its data, and return the node that has them. `data_digest` is that of
-    the `change_of_records` that the founder has read, or ''. Raises RpcError, OSError."""
+    """Post an amendment with its data, and return the node that has them.
+
+    `data_digest` is that of the `change_of_records` that the founder has read, or ''. Raises
+    RpcError, OSError."""
     _check_submission(node, amended, data)
     state = steps_of(node).state
     run = meant_job(node).run

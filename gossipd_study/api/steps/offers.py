@@ -1,4 +1,4 @@
-"""Which changes of mind the page offers. The status and the methods themselves both ask here."""
+"""Decides which changes the page offers an owner, for both the status and the methods."""
 
 from __future__ import annotations
 

@@ -115,8 +115,9 @@ async def _amend(node: Node, job_id: str, amended: Job) -> None:
 
 
 def _uninvited(job: LocalJob) -> list[str]:
-    """The sites without member and ticket. The first is the founder's, which may not have its
-    certificate yet."""
+    """Return the sites without a member and without a ticket.
+
+    The roster's first site is the founder's, which may not have its certificate yet."""
     assert job.posted is not None
     states = {site.name: site.state for site in job.local.progress.start.roster}
     sites = job.posted.job.study.sites[
@@ -143,7 +144,7 @@ def intended_port(node: Node) -> int:
 
 
 async def listening_at(node: Node, typed: str) -> Node:
-    """A node that listens for those who dial this address, and announces it. Raises RpcError."""
+    """Return a node that can be dialled at this address, and announces it. Raises RpcError."""
     settings = node.config.overlay
     (host, port) = split_address(node.overlay.address)
     if settings.outbound_only:

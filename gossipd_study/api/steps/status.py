@@ -267,7 +267,7 @@ def _awaited(node: Node, job: LocalJob) -> Message:
 
 
 def _why_again(job: LocalJob) -> str:
-    """Why an owner is asked who has approved or submitted before; else ''."""
+    """Say why an owner is asked again after an approval or a submission; '' the first time."""
     if not job.board.unapproved:
         return (
             "Sites have joined or left since you last agreed. With secure aggregation, each site"
@@ -286,7 +286,7 @@ def _why_again(job: LocalJob) -> str:
 
 
 def study_of(job: Job) -> StudyOutline:
-    """Who asks what, and why."""
+    """Outline a study for the page: who asks what, and why."""
     study = job.study
     data = job.data
     used = {
@@ -346,7 +346,7 @@ async def state_of(node: Node, /) -> StepState:
 
 
 async def unused_invitations(node: Node) -> dict[str, PageInvitation]:
-    """Those of the page that can still be used, by their sites."""
+    """Return the page's invitations that can still be used, by their sites."""
     if (registrar := node.registrar) is None:
         return {}
     valid = {

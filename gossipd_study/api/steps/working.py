@@ -39,7 +39,7 @@ def wrong(field: str, message: str) -> RpcError:
 
 
 def changed(record: Record, changes: Mapping[str, Any] | None, field: str = "") -> Record:
-    """A dataclass with a client's values. Raises RpcError for the `field`, or else for the key."""
+    """Copy a dataclass with a client's values. Raises RpcError for the `field`, or else the key."""
     types = get_type_hints(type(record))
     values = {}
     for key, value in (changes or {}).items():
@@ -104,7 +104,7 @@ async def look(question: Question[Answer]) -> Answer:
 
 
 async def renewed(node: Node) -> Node:
-    """The next node, all of whose parts have this one's configuration of now."""
+    """Restart the node, and return the next one, whose parts all have the current configuration."""
     if not node.stopping:
         node.restart()
     return await node.successor()

@@ -1,7 +1,7 @@
 """The owner's answers to doubts about a table (`gossipd_study.drafts.proposals.doubts`).
 
 Each answer becomes the setting under [data] that --missing or --recode would give, which ends the
-doubt. No says that the cell stands for itself.
+doubt. The answer "no" means that the cell stands for itself.
 """
 
 from __future__ import annotations

@@ -36,8 +36,9 @@ View = dict[str, Any]  # goes to the page as it is
 
 @dataclass(frozen=True, slots=True)
 class Form:
-    """The page's inputs, also half-filled ones. Most are flags of `gossipd init`. Columns are named
-    by their headings. None of these names a file or code."""
+    """The page's inputs, also half-filled ones. Most are flags of `gossipd init`.
+
+    Columns are named by their headings. No input names a file or code."""
 
     ticket: str = ""
     address: str = ""
@@ -74,19 +75,18 @@ class Form:
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """Uploaded data that are not in use yet. `sheet` is that of a workbook, or the table in a
-    folder. `dismissed` are the ids of the doubts to which the owner said no up to 0.4.0, which
-    stored no setting for that. With `amends`, the founder drafts the study's next version from
-    them. The others are as in `gossipd_study.questions.Shown`."""
+    """Uploaded data that are not in use yet."""
 
     upload: str
-    sheet: str = ""
+    sheet: str = ""  # of a workbook, or the table in a folder
+    # The next four are as in `gossipd_study.questions.Shown`.
     given: View = field(default_factory=dict)
     matching: View = field(default_factory=dict)
     file: View = field(default_factory=dict)
     match: View | None = None
+    # The ids of the doubts to which the owner said no up to 0.4.0, which stored no setting for it.
     dismissed: list[str] = field(default_factory=list)
-    amends: bool = False
+    amends: bool = False  # whether the founder drafts an amendment from these data
     matched_to: dict[str, View] = field(default_factory=dict)  # what the study's columns mean
     amended: dict[str, View] = field(default_factory=dict)  # what the changed ones meant before
 
@@ -112,17 +112,16 @@ class Invited:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """`step` is the founder's, until the study is submitted. `invitations` are by their sites, and
-    for the `address` as the founder has typed it."""
+    """All that the page stores for one job."""
 
     revision: int = 0
     form: Form = field(default_factory=Form)
-    step: str = "outcome"
+    step: str = "outcome"  # the founder's, until the study is submitted
     invited: Invited | None = None
     chosen: Chosen | None = None
     draft: View | None = None
-    address: str = ""
-    invitations: dict[str, View] = field(default_factory=dict)
+    address: str = ""  # as the founder has typed it
+    invitations: dict[str, View] = field(default_factory=dict)  # by site, for that address
     in_use: str = ""  # the upload with this peer's data
     empty: list[str] = field(default_factory=list)  # the study's columns without a value in them
     submitted: Form | None = None  # from which the study's last version was drafted
@@ -134,12 +133,12 @@ class State:
 
     @property
     def is_amending(self) -> bool:
-        """Whether the founder has reopened the plan of a submitted study."""
+        """Whether the founder is drafting an amendment."""
         return self.chosen is not None and self.chosen.amends
 
     @property
     def uploads(self) -> set[str]:
-        """The ids of those that are needed."""
+        """The ids of the uploads that this job needs."""
         needed = {self.in_use, self.chosen.upload if self.chosen else ""}
         if self.replaced and self.is_amending:
             needed.add(self.replaced.upload)
@@ -160,7 +159,7 @@ class Steps:
 
     @cached_property
     def state(self) -> State:
-        """The current one."""
+        """The current state, which is read from its file at the first use."""
         try:
             stored = json.loads(self._file.read_bytes())
             state = msgspec.convert(stored, State)
@@ -181,7 +180,8 @@ class Steps:
         self.state = state
 
     def tidy(self, source: str) -> None:
-        """At a start with these data, when no upload is arriving: delete all that are unused.
+        """Delete all unused uploads at a start with this `source`, when no upload is arriving.
+
         The one in use goes only if other data have replaced it, not after a typing error."""
         in_use = upload.name if (upload := upload_with(path_of(source))) else ""
         if in_use != self.state.in_use and path_of(source) and not missing_path(source):
