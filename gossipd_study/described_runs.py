@@ -71,15 +71,15 @@ def _describe(
     """Describe a run, without its changes. Reads the store."""
     store = job.local.store
     answer = stored_answer(store, run)
-    record = stored_history(store, run)
-    trained_at = next((event["at"] for event in record["events"] if event["kind"] in ENDS), None)
+    history = stored_history(store, run)
+    trained_at = next((event["at"] for event in history["events"] if event["kind"] in ENDS), None)
     at = answer_times(store).get(run) or trained_at or (saved.saved_at if saved else None)
     sites = settings.study.expected if settings else ()
     needs_totals = settings is not None and _is_in_totals(job, settings)
     is_finished = bool(answer) or (trained_at is not None and not needs_totals)
     sentences = of_study(answer, on_page=True).sentences
     if is_finished and not sentences:
-        sentences = of_one_site(record.get("last") or {}, "").sentences
+        sentences = of_one_site(history.get("last") or {}, "").sentences
     return {
         "run": run,
         "number": version_of(run),

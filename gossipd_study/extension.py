@@ -43,7 +43,7 @@ from overlay.wire.messages import Want
 if TYPE_CHECKING:
     from gossipd_study.totals.study_run import StudyRun
 
-LAST_PLAN = "totals_plan"  # in the store: the last job whose records were approved, as JSON
+LAST_APPROVED_JOB = "totals_plan"  # in the store: the last job whose records were approved, as JSON
 
 
 class StudyExtension(Extension):
@@ -147,7 +147,7 @@ class StudyExtension(Extension):
         if study is not None and posted is not None and study.will_compute:
             try:
                 await study.records.check(learner)
-                self._local.remember({LAST_PLAN: posted.text})
+                self._local.remember({LAST_APPROVED_JOB: posted.text})
             finally:  # also if the run has to wait for its owner
                 decision = study.records.decision
                 await record_change(self._local, self._board, self._config, posted, decision)
@@ -220,9 +220,9 @@ class StudyExtension(Extension):
         approved = self._board.approval.job
         if approved and (changes := changes_in_words(approved, posted.job)):
             return changes
-        last_plan = self._local.store.get(LAST_PLAN)
-        if last_plan and self._board.waits_only_for_records:
-            return changes_in_words(job_from_json(last_plan, source="the last study"), posted.job)
+        last_job = self._local.store.get(LAST_APPROVED_JOB)
+        if last_job and self._board.waits_only_for_records:
+            return changes_in_words(job_from_json(last_job, source="the last study"), posted.job)
         return []
 
     @property

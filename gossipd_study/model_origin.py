@@ -61,13 +61,13 @@ def provenance_of(file: Path) -> Provenance:
         return _unverified(WAS_CHANGED if error.args == (CHANGED,) else NOT_SIGNED)
     if verified.exporter is None:
         return _unverified(NOT_SIGNED)
-    record = verified.provenance.to_json()
-    trainers = [*record["sites"], *record["inherited"]]
+    provenance = verified.provenance.to_json()
+    trainers = [*provenance["sites"], *provenance["inherited"]]
     statements = verified.provenance.signed
     signers = [
         signed.part for signed in statements if signed.read().model_sha256 == verified.model_sha256
     ]
-    warnings = [f"Further sites may have trained it, because {gap}." for gap in record["gaps"]]
+    warnings = [f"Further sites may have trained it, because {gap}." for gap in provenance["gaps"]]
     if not signers:
         warnings.append(NOT_FINAL)
     uncertified = {part.name for part in signers if not part.is_certified}
@@ -84,9 +84,9 @@ def provenance_of(file: Path) -> Provenance:
         "exported_by": verified.exporter.site or names.get(verified.exporter.peer_id, ""),
         "warnings": warnings,
     }
-    is_complete = bool(trainers) and not record["gaps"]
+    is_complete = bool(trainers) and not provenance["gaps"]
     peers = frozenset(part["peer"] for part in trainers) if is_complete else None
-    return Provenance(origin, peers, tuple(record["continues"]))
+    return Provenance(origin, peers, tuple(provenance["continues"]))
 
 
 def _unverified(warning: str) -> Provenance:

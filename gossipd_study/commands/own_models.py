@@ -84,12 +84,12 @@ def export_joint(target: Target, folder: Path, names: Sequence[str]) -> None:
                 raise
 
 
-def studied(folder: Path, **wishes: Any) -> ModelComparison:
+def studied(folder: Path, **options: Any) -> ModelComparison:
     """Compare the models in a `gathered` folder. The keywords are fields of `Compare`."""
     from cli.programs import ask_about  # imported here: few commands need them
     from gossipd_study.questions import Compare
 
-    return cast("ModelComparison", ask_about(folder, Compare(str(folder), **wishes)))
+    return cast("ModelComparison", ask_about(folder, Compare(str(folder), **options)))
 
 
 def history_of(target: Target) -> list[StoredRound]:

@@ -37,8 +37,8 @@ def shown(answer: StudyResults) -> str:
     # Imported here: few commands need it.
     from daemon.version import VERSION
     from gossipd_study.report.limits import limits_of_answer
-    from gossipd_study.report.provenance import recodings
     from gossipd_study.report.signatures import who_signed
+    from gossipd_study.report.sources import recodings
     from gossipd_study.report.study import findings, methods, no_results, whose_records
 
     texts = [" ".join(answer.get("in_short", {}).get("sentences", ()))]

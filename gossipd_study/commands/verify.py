@@ -55,15 +55,15 @@ def checked(path: Path) -> dict[str, Any]:
         raise ControlError(REFUSED, f"{path} is not verified: {error}") from None
     except OSError as error:
         raise ControlError(REFUSED, f"cannot read {path}: {error.strerror or error}") from None
-    record = verified.provenance
+    provenance = verified.provenance
     same = [
         signed.part
-        for signed in record.signed
+        for signed in provenance.signed
         if signed.read().model_sha256 == verified.model_sha256
     ]
-    known = {signed.peer: signed.part.name for signed in record.signed}
+    known = {signed.peer: signed.part.name for signed in provenance.signed}
     exporter = verified.exporter.peer_id
-    return record.to_json() | {
+    return provenance.to_json() | {
         "file": str(path),
         "network": verified.network,
         "exported_by": {

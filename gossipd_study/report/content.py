@@ -13,7 +13,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from cli.tables import moment
-from gossipd_study.report import provenance, study
+from gossipd_study.report import sources, study
 from gossipd_study.report.codebook import with_codebook
 from gossipd_study.report.comparison import plots
 from gossipd_study.report.contributions import took_part
@@ -77,7 +77,7 @@ def _sites_and_records(facts: Facts) -> list[Block]:
     # Beside Table 1, this site's exact counts could reveal a cell that the table withholds.
     if not facts.answer.get("table_one"):
         blocks += records(facts)
-    return blocks + provenance.recodings(facts.answer)
+    return blocks + sources.recodings(facts.answer)
 
 
 def _methods(facts: Facts) -> list[Block]:
@@ -88,9 +88,9 @@ def _methods(facts: Facts) -> list[Block]:
     if facts.is_evaluated_locally:
         blocks += evaluation(facts)
     blocks += study.methods(facts.answer, "" if facts.trains else software(facts))
-    blocks += provenance.inputs(facts.settings, has_table_one=bool(facts.answer.get("table_one")))
+    blocks += sources.inputs(facts.settings, has_table_one=bool(facts.answer.get("table_one")))
     if facts.settings.get("study", {}).get("sites"):
-        blocks += provenance.earlier_runs(facts.record, facts.job.get("version", 1))
+        blocks += sources.earlier_runs(facts.record, facts.job.get("version", 1))
     return blocks
 
 

@@ -34,7 +34,7 @@ NOT_COVERED = (
     "This job is private. Its ε covers the models that were sent, but not this report: the figures"
     " on this site's own records are exact. Think of this before you give it to others."
 )
-WITHOUT_RECORD = (
+WITHOUT_PROVENANCE = (
     "This run has no provenance (who took part, which versions were used and what happened): it"
     " was trained with an earlier version of gossipd."
 )
@@ -166,7 +166,7 @@ def _warnings(facts: Facts) -> Iterator[str]:
     if failed:
         yield f"{failed}."
     if not facts.record.get("versions"):
-        yield WITHOUT_RECORD
+        yield WITHOUT_PROVENANCE
     changed = facts.status.get("data_changed") or facts.record.get("data_changed")
     if changed:
         yield f"At this site: {changed}"

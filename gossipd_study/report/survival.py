@@ -49,7 +49,7 @@ def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Blo
     for sentence in _coarsening(survival, min_records):
         yield Paragraph(sentence)
 
-    mark = ABOUT if survival.get("has_rounded_times") else ""
+    about_sign = ABOUT if survival.get("has_rounded_times") else ""
     grouping = survival["by"] or "curve"
     overview = []
     point_rows: list[list[str]] = []
@@ -57,7 +57,7 @@ def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Blo
         records = format_count(curve["records"])
         events = format_count(curve["events"])
         overview.append([curve["value"], records, events, _format_median(curve, survival)])
-        point_rows.extend(_point_rows(curve, mark))
+        point_rows.extend(_point_rows(curve, about_sign))
     median = f"{medians.median_title(survival)} in {medians.unit_words(survival)}"
     yield Table([grouping, "records", "events", f"{median} (95 % interval)"], overview)
     yield Paragraph(_follow_up(survival))
@@ -67,7 +67,7 @@ def _survival_blocks(survival: SurvivalCurves, min_records: int) -> Iterator[Blo
         (survival["log_rank_within_sites"], "The same test, stratified by site"),
     ):
         if test:
-            equals = mark or "="
+            equals = about_sign or "="
             statistic = f"χ²({test['degrees_of_freedom']}) {equals} {test['chi_square']:.2f}"
             yield Paragraph(f"{title}: {statistic}, {p_statement(test['p'], equals)}.")
     if survival["left_out"] != 0:  # also if it is withheld (None)
@@ -140,7 +140,7 @@ def _coarsening(survival: SurvivalCurves, min_records: int) -> Iterator[str]:
         yield f"{rounding}. If the data have finer ones, all figures here are of the rounded times."
 
 
-def _point_rows(curve: SurvivalCurve, mark: str) -> Iterator[list[str]]:
+def _point_rows(curve: SurvivalCurve, about_sign: str) -> Iterator[list[str]]:
     """Yield a row for each point of a curve that has an estimate or a number at risk."""
     # If the curve's size is withheld, more digits would reveal it.
     number_format = "#.2g" if curve["records"] is None else ".3f"
@@ -150,7 +150,7 @@ def _point_rows(curve: SurvivalCurve, mark: str) -> Iterator[list[str]]:
         high = point["high"]
         if None not in (share, low, high):
             estimate = f"{share:{number_format}} ({low:{number_format}} to {high:{number_format}})"
-            estimate = mark + estimate
+            estimate = about_sign + estimate
             if point["at_risk"] == 0:
                 estimate += " when follow-up ended"
         elif point["at_risk"]:

@@ -195,8 +195,8 @@ def _format_mean(summary: NumberSummary, *, is_rounded: bool) -> str:
             texts.append(format_number(value, precision, known_digits=SUMMARY_DIGITS))
         else:
             texts.append(f"{value:.{max(0, decimals)}f}")
-    mark = ABOUT if is_rounded else ""
-    return f"{mark}{texts[0]} ({texts[1]})"
+    about_sign = ABOUT if is_rounded else ""
+    return f"{about_sign}{texts[0]} ({texts[1]})"
 
 
 def _format_quartiles(median: float, lower: float, upper: float) -> str:

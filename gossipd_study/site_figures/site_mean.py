@@ -31,7 +31,7 @@ class Estimate(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class SiteEstimate:
     """A site's estimate from so many `records`."""
 
     estimate: Estimate
@@ -39,10 +39,10 @@ class Part:
     is_common: bool = False  # other sites may hold out the same records, as when they split one set
 
 
-def total(parts: Sequence[Part]) -> Estimate:
+def weighted_mean(sites: Sequence[SiteEstimate]) -> Estimate:
     """Return the weighted mean with its 95 % interval, of one or more estimates with intervals."""
-    records = sum(part.records for part in parts)
-    value = sum(part.records * part.estimate.value for part in parts) / records
+    records = sum(site.records for site in sites)
+    value = sum(site.records * site.estimate.value for site in sites) / records
 
     def margin(end: str) -> float:
         """Return the distance from the mean to one end of its interval.
@@ -51,12 +51,12 @@ def total(parts: Sequence[Part]) -> Estimate:
         direction, so they add fully."""
         own = []
         common = 0.0
-        for part in parts:
-            distance = abs(getattr(part.estimate, end) - part.estimate.value)
-            if part.is_common:
-                common += part.records * distance
+        for site in sites:
+            distance = abs(getattr(site.estimate, end) - site.estimate.value)
+            if site.is_common:
+                common += site.records * distance
             else:
-                own.append(part.records * distance)
+                own.append(site.records * distance)
         return math.hypot(common, *own) / records
 
     ends = value, value - margin("low"), value + margin("high")

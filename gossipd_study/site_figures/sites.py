@@ -20,7 +20,7 @@ from gossipd.api.metrics import Interval
 from gossipd.api.sites import SiteFigures, SiteResult, SitesTotal
 from gossipd_study.site_figures import comparisons
 from gossipd_study.site_figures.shown_figures import Main, Result
-from gossipd_study.site_figures.site_mean import Estimate, Part, total
+from gossipd_study.site_figures.site_mean import Estimate, SiteEstimate, weighted_mean
 
 
 def table(job: LocalJob) -> list[SiteFigures]:
@@ -60,10 +60,12 @@ def all_together(job: LocalJob) -> SitesTotal | None:
     sites = list(counted.values())
 
     def of_all(name: str) -> Interval | None:
-        parts = [Part(getattr(main, name), site.records, main.is_common) for site, main in sites]
-        if not all(_has_interval(part.estimate) for part in parts):
+        estimates = [
+            SiteEstimate(getattr(main, name), site.records, main.is_common) for site, main in sites
+        ]
+        if not all(_has_interval(site.estimate) for site in estimates):
             return None
-        mean = total(parts)
+        mean = weighted_mean(estimates)
         return {"value": mean.value, "low": mean.low, "high": mean.high}
 
     common = [site.records for site, main in sites if main.is_common]

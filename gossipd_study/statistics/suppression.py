@@ -110,7 +110,7 @@ class _Table:
         ]
         return len(np.unique(np.concatenate(ids))) if ids else int(self._counts[cells].sum())
 
-    def partners(self, pool: int) -> list[int]:
+    def merge_candidates(self, pool: int) -> list[int]:
         """Return the pools with which one may be merged: exposed ones first, then the smallest."""
         occupied = [
             other
@@ -122,18 +122,18 @@ class _Table:
         others = [other for other in occupied if other not in bands and other != pool]
         if pool in bands:
             at = bands.index(pool)
-            partners = [*bands[max(0, at - 1) : at], *bands[at + 1 : at + 2]] or others
+            merge_candidates = [*bands[max(0, at - 1) : at], *bands[at + 1 : at + 2]] or others
         else:
-            partners = others or bands
-        partners.sort(
+            merge_candidates = others or bands
+        merge_candidates.sort(
             key=lambda other: (other not in self.exposed, self.sizes[self.pools == other].sum())
         )
         has_other = self._other is not None and self.pools[self._other] == pool
         if has_other and pool not in bands and self._unfinished_end is not None:
             # An unlisted value is most likely the band that the scale lacks.
             end = self.pools[self._unfinished_end]
-            partners.sort(key=lambda other: bool(other != end))
-        return partners
+            merge_candidates.sort(key=lambda other: bool(other != end))
+        return merge_candidates
 
     def merge(self, pool: int, other: int, *, is_exposed: bool) -> None:
         """Make two pools one."""
@@ -235,10 +235,10 @@ def _trials(table: _Table) -> list[tuple[int, int]]:
     if not table.exposed:
         return []
     pool = min(table.exposed)
-    partners = table.partners(pool)
-    if partners and partners[0] in table.exposed:  # that withholds no further line
-        partners = partners[:1]
-    return [(pool, other) for other in partners]
+    merge_candidates = table.merge_candidates(pool)
+    if merge_candidates and merge_candidates[0] in table.exposed:  # that withholds no further line
+        merge_candidates = merge_candidates[:1]
+    return [(pool, other) for other in merge_candidates]
 
 
 def _release(tables: Sequence[_Table], group: Group) -> Computation[None]:

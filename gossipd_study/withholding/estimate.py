@@ -47,7 +47,7 @@ MISSING = "missing"
 
 
 @dataclass(frozen=True, slots=True)
-class _Part:
+class _Verdict:
     """How the regression or the curves come out, as a key and in words."""
 
     state: str = ""
@@ -130,10 +130,10 @@ def _compared(
     """Say what an answer lacks beside the `exact` one, which has the threshold 1."""
     withheld_cells, cells = _count_cells(answer)
     columns = _coarser_columns(answer, exact)
-    regression = _Part()
+    regression = _Verdict()
     if job.statistics.regression != "none":
         regression = _regression(answer, exact)
-    curves = _Part()
+    curves = _Verdict()
     if job.statistics.curves:
         curves = _curves(answer, exact)
 
@@ -159,7 +159,7 @@ def _compared(
             sentences.append("It leaves out some records.")
     elif job.statistics.table_one:
         sentences.append("There is no Table 1.")
-    sentences += [part.sentence for part in (regression, curves) if part.sentence]
+    sentences += [verdict.sentence for verdict in (regression, curves) if verdict.sentence]
     return {
         **offer,
         "withheld_cells": withheld_cells,
@@ -214,19 +214,19 @@ def _values(column: Described) -> set[str]:
     return {count.value for count in column.counts if count.rows[0] != 0}
 
 
-def _regression(answer: StudyStatistics, exact: StudyStatistics) -> _Part:
+def _regression(answer: StudyStatistics, exact: StudyStatistics) -> _Verdict:
     if not answer.regression:
         if exact.regression_fit and exact.regression_fit.failure:
             reason = exact.regression_fit.failure.rstrip(".")
-            return _Part(MISSING, f"There is no regression, at any threshold: {reason}.")
-        return _Part(MISSING, "There is no regression.")
+            return _Verdict(MISSING, f"There is no regression, at any threshold: {reason}.")
+        return _Verdict(MISSING, "There is no regression.")
     terms = {term.term for term in answer.regression}
     if lost := [term.term for term in exact.regression if term.term not in terms]:
         listed = named(lost, MAX_NAMED_COLUMNS)
-        return _Part(COARSER, f"The regression is coarser: it merges or leaves out {listed}.")
+        return _Verdict(COARSER, f"The regression is coarser: it merges or leaves out {listed}.")
     if _shown_arms(answer) < _shown_arms(exact):
-        return _Part(COARSER, "The regression has all its terms, but not each group's outcomes.")
-    return _Part(COMPLETE, "The regression is complete.")
+        return _Verdict(COARSER, "The regression has all its terms, but not each group's outcomes.")
+    return _Verdict(COMPLETE, "The regression is complete.")
 
 
 def _shown_arms(answer: StudyStatistics) -> int:
@@ -234,14 +234,14 @@ def _shown_arms(answer: StudyStatistics) -> int:
     return len(fit.comparison.arms) if fit and fit.comparison else 0
 
 
-def _curves(answer: StudyStatistics, exact: StudyStatistics) -> _Part:
+def _curves(answer: StudyStatistics, exact: StudyStatistics) -> _Verdict:
     if answer.curves is None or not answer.curves.curves:
-        return _Part(MISSING, "There are no curves.")
+        return _Verdict(MISSING, "There are no curves.")
     shown = {curve.value for curve in answer.curves.curves}
     exact_curves = exact.curves.curves if exact.curves else []
     if lost := [curve.value for curve in exact_curves if curve.value not in shown]:
-        return _Part(COARSER, f"The curves are coarser, and there is none for {named(lost)}.")
+        return _Verdict(COARSER, f"The curves are coarser, and there is none for {named(lost)}.")
     if answer.least_records > 1 and answer.curves.is_coarsened:
         text = f"The curves are coarser: each step has at least {answer.least_records} events."
-        return _Part(COARSER, text)
-    return _Part(COMPLETE, "The curves are complete.")
+        return _Verdict(COARSER, text)
+    return _Verdict(COMPLETE, "The curves are complete.")

@@ -341,7 +341,7 @@ async def use(node: Node, /) -> StepState:
         if invited is not None and node.catalogue.may_change_network():
             node.config = replace(before, data=data)
             try:
-                await join_as_partner(node, invited.ticket)
+                await join_as_invited_site(node, invited.ticket)
             except RpcError:
                 node.config = before
                 raise
@@ -357,7 +357,7 @@ def check_answered(state: State) -> None:
         raise wrong("doubts", f"First answer the question about “{unanswered[0]['heading']}”.")
 
 
-async def join_as_partner(node: Node, ticket: str) -> None:
+async def join_as_invited_site(node: Node, ticket: str) -> None:
     """Join as an invited site. It opens no port, unless its owner has given it an address."""
     settings = node.config.overlay
     hosts = [split_address(address)[0] for address in read_ticket(ticket).addresses]

@@ -11,7 +11,7 @@ from daemon.job.local_job import LocalJob
 from daemon.node import FIRST_LINK_S, Node
 from gossipd.api.parameters import DeletesCopies
 from gossipd.api.steps import StepState
-from gossipd_study.api.steps.data import join_as_partner, settle
+from gossipd_study.api.steps.data import join_as_invited_site, settle
 from gossipd_study.api.steps.status import state_of
 from gossipd_study.api.steps.working import errors_at, renewed, working
 from gossipd_study.application import steps_of
@@ -38,7 +38,7 @@ async def decline(node: Node, job: LocalJob, /, delete: DeletesCopies = False) -
         config = node.config
         job.withdrawals.begin(DECLINED)  # before the job arrives, which may need no approval
         try:
-            await join_as_partner(node, invited.ticket)
+            await join_as_invited_site(node, invited.ticket)
         except RpcError:
             node.config = config
             job.withdrawals.end()

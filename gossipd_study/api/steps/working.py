@@ -27,7 +27,7 @@ from learner.questions import Answer, Question
 from learner.schema import SchemaError
 from overlay.transport.websocket import open_unwrapping_nursery
 
-Record = TypeVar("Record", bound=Any)
+Dataclass = TypeVar("Dataclass", bound=Any)
 
 RENEWAL_S = 60.0  # for the next node; the last one saves its model first
 INTERRUPTED = "gossipd is stopping or starting again. Reload the page in a moment."
@@ -38,9 +38,9 @@ def wrong(field: str, message: str) -> RpcError:
     return RpcError(Code.INVALID_PARAMS, message, field=field)
 
 
-def changed(record: Record, changes: Mapping[str, Any] | None, field: str = "") -> Record:
+def changed(original: Dataclass, changes: Mapping[str, Any] | None, field: str = "") -> Dataclass:
     """Copy a dataclass with a client's values. Raises RpcError for the `field`, or else the key."""
-    types = get_type_hints(type(record))
+    types = get_type_hints(type(original))
     values = {}
     for key, value in (changes or {}).items():
         if key not in types:
@@ -49,7 +49,7 @@ def changed(record: Record, changes: Mapping[str, Any] | None, field: str = "") 
             values[key] = msgspec.convert(value, types[key])
         except msgspec.ValidationError as error:
             raise wrong(field or key, f"{key}: {error}") from None
-    return replace(record, **values)
+    return replace(original, **values)
 
 
 @contextmanager

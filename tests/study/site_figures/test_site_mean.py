@@ -3,7 +3,7 @@ import math
 import numpy
 import pytest
 
-from gossipd_study.site_figures.site_mean import Estimate, Part, total
+from gossipd_study.site_figures.site_mean import Estimate, SiteEstimate, weighted_mean
 
 
 def wilson(right, records, z=1.96):
@@ -14,12 +14,14 @@ def wilson(right, records, z=1.96):
 
 
 def test_the_total_of_accuracies_is_that_of_all_records():
-    assert total([Part(wilson(9, 10), 10), Part(wilson(45, 90), 90)]).value == pytest.approx(0.54)
+    assert weighted_mean(
+        [SiteEstimate(wilson(9, 10), 10), SiteEstimate(wilson(45, 90), 90)]
+    ).value == pytest.approx(0.54)
 
 
 @pytest.mark.parametrize(("is_common", "half"), [(False, 0.05), (True, 0.1)])
 def test_sites_with_the_same_records_do_not_make_the_total_surer(is_common, half):
-    found = total([Part(Estimate(0.8, 0.7, 0.9), 50, is_common)] * 4)
+    found = weighted_mean([SiteEstimate(Estimate(0.8, 0.7, 0.9), 50, is_common)] * 4)
     assert (found.low, found.high) == pytest.approx((0.8 - half, 0.8 + half))
 
 
@@ -31,7 +33,9 @@ def test_the_interval_covers_the_true_total(sites):
     truth = sum(records * share for records, share in sites) / sum(records for records, _ in sites)
     covered = 0
     for _ in range(trials):
-        found = total([Part(wilson(generator.binomial(n, share), n), n) for n, share in sites])
+        found = weighted_mean(
+            [SiteEstimate(wilson(generator.binomial(n, share), n), n) for n, share in sites]
+        )
         covered += found.low <= truth <= found.high
     assert 0.92 <= covered / trials <= 0.98
 

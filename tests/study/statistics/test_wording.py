@@ -4,7 +4,7 @@ import numpy as np
 
 from gossipd_study.answer.in_short import of_study
 from gossipd_study.report.number_formats import format_count, format_interval, format_number
-from gossipd_study.report.provenance import inputs
+from gossipd_study.report.sources import inputs
 from gossipd_study.report.spreadsheet import as_csv
 from gossipd_study.report.survival import survival_sections
 from gossipd_study.report.table_one import table_one

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from gossipd_study.commands.results import shown
-from gossipd_study.report.provenance import earlier_runs
+from gossipd_study.report.sources import earlier_runs
 from gossipd_study.statistics.site_notes import notes_on
 from gossipd_study.statistics.site_table import SiteTable
 from learner.job.columns import OwnTable
