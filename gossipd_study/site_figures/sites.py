@@ -1,9 +1,9 @@
-"""The table of all sites whose owners show their figures, and its total.
+"""The table of all sites whose owners show their figures, and the mean of these.
 
 Rules kept here:
-- the total is of what all members see, so it is the same at each of them;
+- the mean is of what all members see, so it is the same at each of them;
 - it is of one metric, and all its figures are of the same sites. It leaves out sites of earlier
-  releases, whose models were chosen on the records that report them.
+  releases, whose models were chosen on the records on which they are evaluated.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from gossipd.api.metrics import Interval
 from gossipd.api.sites import SiteFigures, SiteResult, SitesTotal
 from gossipd_study.site_figures import comparisons
 from gossipd_study.site_figures.shown_figures import Main, Result
-from gossipd_study.site_figures.site_mean import Estimate, Part, total
+from gossipd_study.site_figures.site_mean import Estimate, SiteEstimate, weighted_mean
 
 
 def table(job: LocalJob) -> list[SiteFigures]:
@@ -46,7 +46,7 @@ def table(job: LocalJob) -> list[SiteFigures]:
 
 
 def all_together(job: LocalJob) -> SitesTotal | None:
-    """The total of the sites that show their figures; None if fewer than two of them count."""
+    """The mean of the sites that show their figures; None if fewer than two of them count."""
     counted = {
         peer: (result, result.main)
         for peer, result in sorted(_shown(job).items())
@@ -60,10 +60,12 @@ def all_together(job: LocalJob) -> SitesTotal | None:
     sites = list(counted.values())
 
     def of_all(name: str) -> Interval | None:
-        parts = [Part(getattr(main, name), site.records, main.is_common) for site, main in sites]
-        if not all(_has_interval(part.estimate) for part in parts):
+        estimates = [
+            SiteEstimate(getattr(main, name), site.records, main.is_common) for site, main in sites
+        ]
+        if not all(_has_interval(site.estimate) for site in estimates):
             return None
-        mean = total(parts)
+        mean = weighted_mean(estimates)
         return {"value": mean.value, "low": mean.low, "high": mean.high}
 
     common = [site.records for site, main in sites if main.is_common]

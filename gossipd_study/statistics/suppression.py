@@ -1,19 +1,19 @@
 """Decides which counts of a column's table are withheld, and which of its lines are merged.
 
-The table has a *line* for each level and a last one for missing values. It counts them in all rows,
-and in *groups* of rows such as the arms, whose sizes are known.
+The table counts its lines in all rows, and in *groups* of rows such as the arms, whose sizes are
+known.
 
-The rule: no exposed count (see `disclosure`) is printed, or follows by subtraction from what is
-printed. A set of patients whose size is withheld is not divided further, because even an empty part
-would tell something about each of them. For the same reason, a column in which too few patients of
-some group have any value has no counts by group.
+The rule: no exposed count is printed, or follows by subtraction from what is printed. A set of
+patients whose size is withheld is not divided further, because even an empty part would tell
+something about each of them. For the same reason, a column in which too few patients of some group
+have any value has no counts by group.
 
 No more is withheld than this needs. The sites get there in two steps, for all rows and then for
 the groups:
 
 1. *Merge* each exposed line with others until their sum is not exposed. That sum is printed. A step
-   of a scale (see `bands`) takes in only its neighbours, so a column can have several such *pools*.
-   Other lines join a step only if they are not enough for each other.
+   of a scale (see `answer.bands`) takes in only the steps next to it, so a column can have several
+   pools. Other lines join a step only if they are not enough for each other.
 2. *Release* the cells of each pool one by one, as long as the rule holds.
 
 Sites of 0.3.0 and 0.4.0 know only the first step, with one pool a column (see `pooling`).
@@ -110,7 +110,7 @@ class _Table:
         ]
         return len(np.unique(np.concatenate(ids))) if ids else int(self._counts[cells].sum())
 
-    def partners(self, pool: int) -> list[int]:
+    def merge_candidates(self, pool: int) -> list[int]:
         """Return the pools with which one may be merged: exposed ones first, then the smallest."""
         occupied = [
             other
@@ -122,18 +122,18 @@ class _Table:
         others = [other for other in occupied if other not in bands and other != pool]
         if pool in bands:
             at = bands.index(pool)
-            partners = [*bands[max(0, at - 1) : at], *bands[at + 1 : at + 2]] or others
+            merge_candidates = [*bands[max(0, at - 1) : at], *bands[at + 1 : at + 2]] or others
         else:
-            partners = others or bands
-        partners.sort(
+            merge_candidates = others or bands
+        merge_candidates.sort(
             key=lambda other: (other not in self.exposed, self.sizes[self.pools == other].sum())
         )
         has_other = self._other is not None and self.pools[self._other] == pool
         if has_other and pool not in bands and self._unfinished_end is not None:
             # An unlisted value is most likely the band that the scale lacks.
             end = self.pools[self._unfinished_end]
-            partners.sort(key=lambda other: bool(other != end))
-        return partners
+            merge_candidates.sort(key=lambda other: bool(other != end))
+        return merge_candidates
 
     def merge(self, pool: int, other: int, *, is_exposed: bool) -> None:
         """Make two pools one."""
@@ -209,7 +209,7 @@ def _merge(tables: Sequence[_Table], group: Group) -> Computation[None]:
                 for (owner, pool, other), is_exposed in zip(trials, are_exposed, strict=True)
                 if owner is table
             ]
-            if results:  # take the first partner that is enough, or else the first
+            if results:  # take the first pool that is enough, or else the first
                 is_exposed, pool, other = min(results, key=lambda result: result[0])
                 table.merge(pool, other, is_exposed=is_exposed)
                 table.sizes[min(pool, other)] = max(1, table.sizes[min(pool, other)])
@@ -235,10 +235,10 @@ def _trials(table: _Table) -> list[tuple[int, int]]:
     if not table.exposed:
         return []
     pool = min(table.exposed)
-    partners = table.partners(pool)
-    if partners and partners[0] in table.exposed:  # that withholds no further line
-        partners = partners[:1]
-    return [(pool, other) for other in partners]
+    merge_candidates = table.merge_candidates(pool)
+    if merge_candidates and merge_candidates[0] in table.exposed:  # that withholds no further line
+        merge_candidates = merge_candidates[:1]
+    return [(pool, other) for other in merge_candidates]
 
 
 def _release(tables: Sequence[_Table], group: Group) -> Computation[None]:
