@@ -1,1 +1,0 @@
-"""What gossipd reaches beside published figures and methods of the literature."""
