@@ -85,6 +85,9 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
         if rest_end < 2 or counts[:rest_end].sum() < MIN_OTHER_ROWS:
             continue
         value = float(values[place])
+        # A few negative numbers are no scale. Beside -9 and -8, 1 to 5 are the answers.
+        if not is_mirrored and rest_end < MIN_MEASURED and values[rest_end - 1] < 0:
+            continue
         # In mirrored values, a positive value was negative in the table.
         is_only_negative = is_mirrored and values[place - 1] <= 0 < value and value.is_integer()
         if _is_far(
