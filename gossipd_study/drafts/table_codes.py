@@ -4,6 +4,7 @@ An export writes the same codes in all columns, but they stand out only in some:
 any age, and next to 0 walks a week. So a code that one column shows (`suspicions.missing_codes`),
 or that the owner has declared for one, is also suspected in the others:
 - a negative code wherever it occurs. The owner names the exceptions, such as a temperature;
+- the other negative numbers of a column, if at least half of them are such codes: -2 beside -1;
 - a positive code only above a gap. 99 among blood pressures, or 9 after 8, is an ordinary value;
 - never 0, with which most scales begin.
 """
@@ -22,8 +23,9 @@ from gossipd.quantities import counted
 from gossipd.system import shell
 from learner.data.messages import FlagAnswer
 from learner.data.tables.files.cells import Cells, Numbers, number_text
+from learner.data.tables.heaps import is_symmetric
 from learner.data.tables.own_codes import by_column
-from learner.data.tables.suspicions import MAY_BE_MISSING, known_sample, missing_codes
+from learner.data.tables.suspicions import MAY_BE_MISSING, are_answers, known_sample, missing_codes
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import all_words
 
@@ -51,10 +53,11 @@ def table_codes(cells: Mapping[str, Cells], columns: Mapping[str, Column], own: 
     codes: Codes = {}
     for heading, values in numbers.items():
         words = own_words.get(heading, {})
-        explained = {number(text) for text in (*words, *all_words(words), *columns[heading].values)}
-        for code in sorted({*evident.get(heading, ()), *_suspects_in(values, suspects)}):
-            if code not in explained:
-                codes.setdefault(heading, {})[number_text(code)] = int((values == code).sum())
+        texts = (*words, *all_words(words), *columns[heading].values)
+        explained = {value for value in map(number, texts) if value is not None}
+        suspected = {*evident.get(heading, ()), *_suspects_in(values, suspects)} - explained
+        for code in sorted({*suspected, *_negative_series(values, suspected)} - explained):
+            codes.setdefault(heading, {})[number_text(code)] = int((values == code).sum())
     return codes
 
 
@@ -80,6 +83,17 @@ def _suspects_in(values: Numbers, suspects: Collection[float]) -> list[float]:
         if end < code <= end + largest_step:
             end = code
     return [code for code in present if code < 0 or code > end]
+
+
+def _negative_series(values: Numbers, codes: Collection[float]) -> list[float]:
+    """Return a column's negative numbers if they seem to be one series with its `codes`."""
+    if not codes:
+        return []
+    distinct = numpy.unique(known_sample(values))
+    negative: list[float] = distinct[distinct < 0].tolist()
+    if not negative or not are_answers(negative) or is_symmetric(distinct):
+        return []
+    return negative if 2 * sum(value in codes for value in negative) >= len(negative) else []
 
 
 def single_and_shared(codes: Codes) -> tuple[Codes, Codes]:

@@ -46,7 +46,7 @@ COMPARED_STEPS = 3  # the number of those steps: the differences between the res
 def heaps(known: Numbers) -> dict[float, int]:
     """Return the heaps among finite numbers, with the number of their rows."""
     values, counts = numpy.unique(known, return_counts=True)
-    if not len(values) or counts.max() < 2:
+    if not len(values) or counts.max() < 2 or is_symmetric(values):
         return {}
     rows_by_heap: dict[float, int] = {}
     # Search the upper end, the lower end, and the upper end again: a heap at one end widens the
@@ -62,6 +62,11 @@ def heaps(known: Numbers) -> dict[float, int]:
         values = values[~is_heap]
         counts = counts[~is_heap]
     return dict(sorted(rows_by_heap.items()))
+
+
+def is_symmetric(values: Numbers) -> bool:
+    """Whether sorted distinct values are a scale such as -3 to 3, with or without 0."""
+    return bool(abs(values).max() <= MAX_ANSWER) and numpy.array_equal(values, -values[::-1])
 
 
 def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbers:
@@ -106,8 +111,8 @@ def _is_far(
     gap = value - rest[-1]
     span = rest[-1] - rest[0]
     step = numpy.diff(rest[-COMPARED_STEPS - 1 :]).max()
-    if is_only_negative and len(rest) >= MIN_MEASURED:
-        return bool(gap > step)  # amounts are never negative, however near to 0 they come
+    if is_only_negative:
+        return bool(gap > step)  # a scale that goes on below 0 leaves no gap there
     # The gap must be large compared with the steps between the nearest values.
     if gap <= STEPS * step:
         return False

@@ -63,6 +63,21 @@ def test_a_code_is_asked_about_once_and_may_have_exceptions(table):
     assert not found(cohort, missing={"age": [-1], "walks": [-1]}, values={"frost": {"-1": -1}})[1]
 
 
+@pytest.mark.parametrize(
+    ("numbers", "is_asked"), [(range(-2, 6), True), (range(-2, 3), False), (range(-8, 14), False)]
+)
+def test_a_negative_number_beside_a_code_is_asked_about_too(table, numbers, is_asked):
+    cohort = table(age=coded(AGES, -1), kids=numpy.resize(numbers, ROWS))
+    assert ("--missing kids=-2" in str(found(cohort)[1])) == is_asked
+    answered = found(cohort, missing={"age": [-1]}, values={"kids": {"-1": -1}})
+    assert not answered[1]
+
+
+def test_a_count_is_asked_about_a_code_that_remains(table):
+    cohort = table(kids=numpy.resize(range(-2, 6), ROWS))
+    assert "--missing kids=-2" in str(found(cohort, missing={"kids": [-1]})[1])
+
+
 @pytest.mark.parametrize(("code", "other"), [(0, WALKS), (99, AGES + 45), (99, AGES + 30)])
 def test_an_ordinary_value_is_no_code_because_of_another_column(table, code, other):
     assert code in other
