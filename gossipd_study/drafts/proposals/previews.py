@@ -46,6 +46,7 @@ from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.qualifier_doubts import QualifierDoubt, qualifier_doubts
+from learner.data.tables.qualifiers import NO_UNIT
 from learner.data.tables.source import opened
 from learner.data.tables.stored_matching import outdated
 from learner.job.columns import ALL_COLUMNS, Column, OwnTable, read
@@ -185,7 +186,9 @@ def _doubt_views(
 def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
     columns = named(doubt.qualified)
     rows = counted(doubt.rows, "row")
-    if doubt.unit:
+    if doubt.cell == NO_UNIT:
+        question = f"{columns} has no unit in {rows}. Is their unit “{doubt.unit}” too?"
+    elif doubt.unit:
         question = (
             f"{columns} has the unit “{doubt.cell}” in {rows}. Is that the same as “{doubt.unit}”?"
         )

@@ -27,7 +27,7 @@ from learner.data.tables import qualifiers
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text, of_places
 from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
-from learner.job.own_words import OwnWords, multiple_in, word_pairs
+from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_in, word_pairs
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
 # Cells that usually mean a missing value, but may also mean a finding: no complication, or a
@@ -83,8 +83,9 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     for name, convention in by_column(own.date_numbers, columns, own).items():
         rewritten[name] = _dated(rewritten[name], convention)
     for heading, cell, meaning in qualifier_answers(columns, own):
-        if multiple := multiple_in(meaning):
-            _convert_unit(rewritten, heading, cell, *multiple)
+        if meaning != BOXES_UNKNOWN:
+            factor, unit = multiple_in(meaning) or (1.0, meaning)
+            _convert_unit(rewritten, heading, cell, factor, unit)
         else:
             rows = qualifiers.unfilled_rows(rewritten, heading, cell)
             for box in qualifiers.checkboxes_of(heading, list(columns)):
@@ -94,12 +95,14 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
 
 def qualifier_answers(headings: Iterable[str], own: OwnTable) -> list[tuple[str, str, str]]:
     """Return the recodings that change other columns, as (heading, cell, meaning)."""
-    return [
+    answers = [
         (heading, cell, meaning)
         for heading, words in by_column(own.values, headings, own).items()
         for meaning, cell in word_pairs(words)
         if qualifiers.changes_others(heading, cell, meaning)
     ]
+    # Blank cells get their unit first, because another answer may convert that unit.
+    return sorted(answers, key=lambda answer: answer[1] != qualifiers.NO_UNIT)
 
 
 def without_qualifier_answers(own: OwnTable) -> OwnTable:
@@ -118,13 +121,18 @@ def _convert_unit(
 ) -> None:
     """Give the new `unit` to the rows that have `cell` in a column of units, in place."""
     units = columns[heading]
-    rows = rows_with_codes(units, {folded(cell)})
+    if cell == qualifiers.NO_UNIT:
+        spellings = list(filter(qualifiers.is_blank, units.counts))
+        rows = units.rows_with(spellings)
+    else:
+        spellings = [cell]
+        rows = rows_with_codes(units, {folded(cell)})
     for measurement in qualifiers.measurements_of(heading, list(columns)):
         columns[measurement] = _multiplied(columns[measurement], rows, factor)
     if units.numbers is not None and (code := number(unit)) is not None:
         columns[heading] = Cells(numpy.where(rows, code, units.numbers))
     else:
-        columns[heading] = in_jobs_words(units, {unit: cell})
+        columns[heading] = in_jobs_words(units, {unit: spellings})
 
 
 def _multiplied(cells: Cells, rows: Mask, factor: float) -> Cells:

@@ -11,15 +11,15 @@ from dataclasses import dataclass
 import numpy
 
 from gossipd.inputs.columns import UNSEEN, folded, is_missing, number, one_line, plain
-from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import is_unit, unit_in
 from gossipd.messages import Message
 from gossipd.system import shell
 from learner.data.messages import FlagAnswer
 from learner.data.tables import qualifiers
-from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.cells import Cells, Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.own_codes import by_column
+from learner.data.tables.qualifiers import NO_UNIT
 from learner.data.tables.suspicions import are_answers, known_sample
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
@@ -43,6 +43,8 @@ class QualifierDoubt:
     def finding(self) -> str:
         """What is in doubt. It has no count, so that all parts of a long file say the same."""
         columns = named(self.qualified)
+        if self.cell == NO_UNIT:
+            return f"{columns} has numbers without a unit, which count as {self.unit}"
         if self.unit:
             return f"{columns} has numbers in the unit {self.cell}, which count as {self.unit}"
         return f"the boxes {columns} count as no also in incomplete forms without any tick"
@@ -53,7 +55,10 @@ class QualifierDoubt:
             change = self._answer("to convert them", multiple_text("FACTOR", self.unit))
         else:
             change = self._answer("if these were not filled in", BOXES_UNKNOWN)
-        keep = self._answer("to keep them", self.cell)
+        if self.cell == NO_UNIT:
+            keep = self._answer("to name their unit", "UNIT")
+        else:
+            keep = self._answer("to keep them", self.cell)
         finding = f"{one_line(self.heading)}: {self.finding}"
         if self.is_by_position:
             return Message(finding, change, keep, OTHER_COLUMN)
@@ -91,12 +96,22 @@ def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
 
 
 def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], dict[str, int]]]:
-    """Yield each column of units: its heading, its measurements, and the rows of each unit."""
+    """Yield each column of units: its heading, its measurements, and the rows of each unit.
+
+    Measured rows with a blank unit come last, as NO_UNIT."""
     headings = list(cells)
     for heading, column in cells.items():
         if _has_units(heading, column, headings) and (units := _count_units(column)):
-            measurements = qualifiers.measurements_of(heading, headings)
-            yield heading, [other for other in measurements if _is_measured(cells[other])], units
+            measurements = []
+            is_measured = numpy.zeros(len(column), numpy.bool_)
+            for other in qualifiers.measurements_of(heading, headings):
+                if (rows := _rows_with_numbers(cells[other])).any():
+                    measurements.append(other)
+                    is_measured |= rows
+            is_blank = column.rows_with(filter(qualifiers.is_blank, column.counts))
+            if count := int((is_measured & is_blank).sum()):
+                units[NO_UNIT] = count
+            yield heading, measurements, units
 
 
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
@@ -120,7 +135,7 @@ def _count_units(cells: Cells) -> dict[str, int]:
     spellings: dict[str, str] = {}
     units: dict[str, int] = {}
     for text, rows in sorted(cells.counts.items(), key=lambda pair: -pair[1]):
-        if not is_missing(text) and not is_missing_word(text):
+        if not qualifiers.is_blank(text):
             unit = spellings.setdefault(_unit_key(text), text)
             units[unit] = units.get(unit, 0) + rows
     return units
@@ -130,8 +145,8 @@ def _unit_key(unit: str) -> str:
     return folded(unit).replace("\N{GREEK SMALL LETTER MU}", "u")
 
 
-def _is_measured(cells: Cells) -> bool:
-    return cells.numbers is not None or any(number(text) is not None for text in cells.texts)
+def _rows_with_numbers(cells: Cells) -> Mask:
+    return ~numpy.isnan(cells.converted(number) if cells.numbers is None else cells.numbers)
 
 
 def _unit_doubts(
@@ -143,7 +158,7 @@ def _unit_doubts(
         )
         if not qualified:
             continue
-        wanted = max(units, key=units.__getitem__)
+        wanted = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
         # With a factor for the whole column, it is enough that the rows agree with each other.
         if number(wanted) is None and not by_column(own.factors, qualified, own):
             wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted

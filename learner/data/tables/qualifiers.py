@@ -17,11 +17,13 @@ from collections.abc import Mapping, Sequence
 
 import numpy
 
-from gossipd.inputs.columns import plain, yes_or_no
+from gossipd.inputs.columns import is_missing, plain, yes_or_no
+from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import is_unit
 from learner.data.tables.files.cells import Cells, Mask
 from learner.job.own_words import BOXES_UNKNOWN, multiple_in
 
+NO_UNIT = "(no unit)"  # in an owner's answer, this stands for the blank cells among units
 # These two are for `plain` headings. The last forms are CDISC's LBORRESU and LBSTRESU.
 UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
 UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
@@ -47,6 +49,11 @@ def measurements_of(qualifier: str, headings: Sequence[str]) -> list[str]:
     before = headings[: headings.index(qualifier)]
     candidates = [heading for heading in before if not ANNOTATION.fullmatch(plain(heading))]
     return named_measurements(qualifier, headings) or candidates[-1:]
+
+
+def is_blank(cell: str) -> bool:
+    """Whether a cell in a column of units states none."""
+    return is_missing(cell) or is_missing_word(cell)
 
 
 def checkboxes_of(status: str, headings: Sequence[str]) -> list[str]:
@@ -77,6 +84,8 @@ def changes_others(heading: str, cell: str, meaning: str) -> bool:
     """Whether a recoding answers for a qualifier. '2 x daily' may just be a category's value."""
     if meaning == BOXES_UNKNOWN:
         return FORM_STATUS.fullmatch(heading) is not None
+    if cell == NO_UNIT:
+        return meaning != NO_UNIT
     if multiple_in(meaning) is None:
         return False
     return UNIT_HEADING.fullmatch(plain(heading)) is not None or is_quotient(cell)

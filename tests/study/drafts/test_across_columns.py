@@ -111,6 +111,35 @@ def test_a_second_unit_is_converted_only_after_the_answer(table, value, unit, ce
     assert (fitted.values[value] == GLUCOSE).all()
 
 
+@pytest.mark.parametrize(
+    "answer",
+    [
+        {"mg/dL": "(no unit)", "18 x mg/dL": "mmol/L"},
+        {"18 x mg/dL": "mmol/L", f"{1 / 18} x mmol/L": "(no unit)"},
+    ],
+)
+def test_measured_rows_without_a_unit_are_asked_about(table, answer):
+    lab = table(glucose=MIXED, glucose_unit=numpy.where(IS_ODD, "mmol/L", ""))
+    job, (question,) = found(lab)
+    assert "glucose_unit:(no unit)=FACTOR x mmol/L" in question
+    assert job["glucose"].unit == ""
+    kept = OwnTable(values={"glucose_unit": {"(no unit)": "(no unit)"}})
+    job, questions = found(lab, values=kept.values)
+    assert questions == fit(lab.copy(), job, kept).problems == []
+
+    job, questions = found(lab, values={"glucose_unit": answer})
+    fitted = fit(lab, job, OwnTable(values={"glucose_unit": answer}))
+    assert questions == fitted.problems == []
+    assert job["glucose"].unit == "mg/dL"
+    assert fitted.values["glucose"] == pytest.approx(GLUCOSE)
+
+
+def test_a_row_without_a_measurement_needs_no_unit(table):
+    lab = table(glucose=numpy.where(IS_ODD, "", GLUCOSE), unit=numpy.where(IS_ODD, "", "mg/dL"))
+    job, questions = found(lab)
+    assert (job["glucose"].unit, questions) == ("mg/dL", [])
+
+
 def test_a_site_with_one_other_unit_is_asked(table):
     job, questions = found(table(glucose=GLUCOSE, unit=["mg/dL"] * ROWS))
     assert (job["glucose"].unit, questions) == ("mg/dL", [])
