@@ -186,7 +186,11 @@ def _doubt_views(
 def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
     columns = named(doubt.qualified)
     rows = counted(doubt.rows, "row")
-    if doubt.cell == NO_UNIT:
+    kinds = ["number"] if doubt.unit else ["yes/no", "category", "number"]
+    if not doubt.qualified:
+        question = f"Is the unit “{doubt.cell}” ({rows}) the same as “{doubt.unit}”?"
+        kinds = ["yes/no", "category", "left out"]  # of the units themselves; offers no factor
+    elif doubt.cell == NO_UNIT:
         question = f"{columns} has no unit in {rows}. Is their unit “{doubt.unit}” too?"
     elif doubt.unit:
         question = (
@@ -196,6 +200,8 @@ def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
         question = (
             f"In {rows}, the form is incomplete, with no tick. Are its boxes ({columns}) unknown?"
         )
+    if doubt.obstacle:
+        question += f" If not: {doubt.obstacle}."
     return {
         "id": f"{doubt.heading}={doubt.cell}",
         "name": name,
@@ -203,9 +209,9 @@ def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
         "question": question,
         "cell": doubt.cell,
         "value": doubt.unit or BOXES_UNKNOWN,
-        "kinds": ["number"] if doubt.unit else ["yes/no", "category", "number"],
+        "kinds": kinds,
         "topic": "unit" if doubt.unit else "form",
-        "affects": list(doubt.qualified),
+        "affects": list(doubt.qualified or [doubt.heading]),
     }
 
 

@@ -113,7 +113,7 @@ def fit(
     fitted.qualifier_doubts = qualifier_doubts(table.columns, by_heading, own)
     for doubt in fitted.qualifier_doubts:
         fitted.note("", doubt.question())
-    own = without_qualifier_answers(own)
+    own = without_qualifier_answers(own, list(table.columns))
     losses.count_reading(fitted.account, table)
     # `time` names the column with the time to an event, or is ''. That time may be computed from up
     # to three columns, whose cells `times` keeps.

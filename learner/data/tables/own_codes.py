@@ -14,7 +14,7 @@ and "1.0" equals "1".
 from __future__ import annotations
 
 import datetime
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -27,7 +27,7 @@ from learner.data.tables import qualifiers
 from learner.data.tables.files.cells import Cells, Mask, Numbers, number_text, of_places
 from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
-from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_in, word_pairs
+from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_in, word_pairs, words_from
 
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
 # Cells that usually mean a missing value, but may also mean a finding: no complication, or a
@@ -82,7 +82,7 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
             rewritten[name] = _emptied(cells, rows)
     for name, convention in by_column(own.date_numbers, columns, own).items():
         rewritten[name] = _dated(rewritten[name], convention)
-    for heading, cell, meaning in qualifier_answers(columns, own):
+    for heading, cell, meaning in qualifier_answers(list(columns), own):
         if meaning != BOXES_UNKNOWN:
             factor, unit = multiple_in(meaning) or (1.0, meaning)
             _convert_unit(rewritten, heading, cell, factor, unit)
@@ -93,26 +93,31 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     return rewritten
 
 
-def qualifier_answers(headings: Iterable[str], own: OwnTable) -> list[tuple[str, str, str]]:
+def qualifier_answers(headings: Sequence[str], own: OwnTable) -> list[tuple[str, str, str]]:
     """Return the recodings that change other columns, as (heading, cell, meaning)."""
     answers = [
         (heading, cell, meaning)
         for heading, words in by_column(own.values, headings, own).items()
         for meaning, cell in word_pairs(words)
-        if qualifiers.changes_others(heading, cell, meaning)
+        if qualifiers.changes_others(heading, cell, meaning, headings)
     ]
     # Blank cells get their unit first, because another answer may convert that unit.
     return sorted(answers, key=lambda answer: answer[1] != qualifiers.NO_UNIT)
 
 
-def without_qualifier_answers(own: OwnTable) -> OwnTable:
+def without_qualifier_answers(own: OwnTable, headings: Sequence[str]) -> OwnTable:
     """Drop the recodings that `as_meant` has applied. They are no values of the job."""
     values = dict(own.values)
     for name, words in own.values.items():
         heading = own.names.get(name, name)
-        for meaning, cell in word_pairs(words):
-            if qualifiers.changes_others(heading, cell, meaning):
-                values[name] = {key: word for key, word in values[name].items() if key != meaning}
+        pairs = word_pairs(words)
+        kept = [
+            (meaning, cell)
+            for meaning, cell in pairs
+            if not qualifiers.changes_others(heading, cell, meaning, headings)
+        ]
+        if kept != pairs:
+            values[name] = words_from(kept)
     return replace(own, values=values)
 
 

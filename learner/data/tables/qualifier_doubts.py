@@ -5,6 +5,7 @@ The answer recodes that cell, and `own_codes.as_meant` applies it. Until then no
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
@@ -26,6 +27,9 @@ from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_p
 from learner.schema import toml_value
 
 OTHER_COLUMN = "if the units belong to another column, change their heading to COLUMN_unit"
+NAME_COLUMN = "if the model uses these numbers, change the heading of the units to COLUMN_unit"
+NO_FACTOR = "convert these temperatures in your file, because that needs more than a factor"
+TEMPERATURES = frozenset("CFK")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,13 +39,16 @@ class QualifierDoubt:
     heading: str
     cell: str
     rows: int
-    qualified: tuple[str, ...]  # the headings of the columns that the answer changes
+    # The headings of the columns that the answer changes; empty if no measurement was found.
+    qualified: tuple[str, ...]
     unit: str = ""  # the unit that they should have; '' for a form
     is_by_position: bool = False  # the heading of the units names no measurement
 
     @property
     def finding(self) -> str:
         """What is in doubt. It has no count, so that all parts of a long file say the same."""
+        if not self.qualified:
+            return f"has the units {self.unit} and {self.cell}, but it is unclear of which numbers"
         columns = named(self.qualified)
         if self.cell == NO_UNIT:
             return f"{columns} has numbers without a unit, which count as {self.unit}"
@@ -49,9 +56,20 @@ class QualifierDoubt:
             return f"{columns} has numbers in the unit {self.cell}, which count as {self.unit}"
         return f"the boxes {columns} count as no also in incomplete forms without any tick"
 
+    @property
+    def obstacle(self) -> str:
+        """What the owner must do in the file, if no factor can convert the numbers; else ''."""
+        if not self.qualified:
+            return NAME_COLUMN
+        scales = {unit.lstrip("°").upper() for unit in (self.cell, self.unit)}
+        return NO_FACTOR if len(scales) == 2 and scales <= TEMPERATURES else ""
+
     def question(self) -> Message:
         """Return the finding with the ways to answer."""
-        if self.unit:
+        change: FlagAnswer | str
+        if self.obstacle:
+            change = self.obstacle
+        elif self.unit:
             change = self._answer("to convert them", multiple_text("FACTOR", self.unit))
         else:
             change = self._answer("if these were not filled in", BOXES_UNKNOWN)
@@ -60,7 +78,7 @@ class QualifierDoubt:
         else:
             keep = self._answer("to keep them", self.cell)
         finding = f"{one_line(self.heading)}: {self.finding}"
-        if self.is_by_position:
+        if self.is_by_position and self.qualified:
             return Message(finding, change, keep, OTHER_COLUMN)
         return Message(finding, change, keep)
 
@@ -105,7 +123,8 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
             measurements = []
             is_measured = numpy.zeros(len(column), numpy.bool_)
             for other in qualifiers.measurements_of(heading, headings):
-                if (rows := _rows_with_numbers(cells[other])).any():
+                rows = _rows_with_numbers(cells[other])
+                if rows.any() or all(map(is_missing, cells[other].texts)):
                     measurements.append(other)
                     is_measured |= rows
             is_blank = column.rows_with(filter(qualifiers.is_blank, column.counts))
@@ -117,14 +136,16 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     if cells.numbers is not None:
         # Codes, as in REDCap's raw export. But alcohol_units is a count, and unit is a ward.
-        is_named = plain(heading).endswith("unit") and plain(heading) != "unit"
+        is_named = re.match(".+unit(?!s)", plain(heading))
         if not is_named or not qualifiers.named_measurements(heading, headings):
             return False
         return are_answers(numpy.unique(known_sample(cells.numbers)).tolist())
-    if qualifiers.UNIT_HEADING.fullmatch(plain(heading)):
+    if qualifiers.is_unit_heading(heading, headings):
         is_named = bool(qualifiers.named_measurements(heading, headings))
-        # Wards are called A and B, which are units too.
         texts = [text for text in cells.texts if not is_missing(text)]
+        if len(texts) > 1 and TEMPERATURES.issuperset(texts):
+            return True
+        # Wards are called A and B, which are units too.
         units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]
         return bool(units) and (is_named or 2 * len(units) >= len(texts))
     return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
@@ -156,15 +177,16 @@ def _unit_doubts(
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"
         )
-        if not qualified:
+        is_by_position = not qualifiers.named_measurements(heading, list(cells))
+        # Units matter unless their heading names numbers that the job does not use.
+        if not qualified and measurements and not is_by_position:
             continue
         wanted = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
         # With a factor for the whole column, it is enough that the rows agree with each other.
-        if number(wanted) is None and not by_column(own.factors, qualified, own):
+        if qualified and number(wanted) is None and not by_column(own.factors, qualified, own):
             wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
-        is_by_position = not qualifiers.named_measurements(heading, list(cells))
         for unit, rows in units.items():
-            if _unit_key(unit) != _unit_key(wanted):
+            if _unit_key(unit) != _unit_key(wanted) and (qualified or unit != NO_UNIT):
                 yield QualifierDoubt(heading, unit, rows, qualified, wanted, is_by_position)
 
 

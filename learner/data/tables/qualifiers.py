@@ -24,31 +24,66 @@ from learner.data.tables.files.cells import Cells, Mask
 from learner.job.own_words import BOXES_UNKNOWN, multiple_in
 
 NO_UNIT = "(no unit)"  # in an owner's answer, this stands for the blank cells among units
-# These two are for `plain` headings. The last forms are CDISC's LBORRESU and LBSTRESU.
+# These four are for `plain` headings. The last forms are CDISC's LBORRESU and LBSTRESU.
 UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
 UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
 VALUE_ENDING = "(value|val|num|result|wert|sys|dia|systolic|diastolic|(?<=stres)[nc])?"
 # In a laboratory's export, such columns may stand between a measurement and its unit.
-ANNOTATION = re.compile(r".*(flag|comment)s?|(range|ref(erence)?)(range)?(low|high|lower|upper)?")
+ANNOTATION = re.compile(
+    r".*(flag|comment|method|specimen|interpretation)s?"
+    r"|(range|ref(erence)?)(range)?(low|high|lower|upper)?"
+)
 # In REDCap's raw export, and in that with labels, where the reader numbers the equal headings.
 FORM_STATUS = re.compile(r".+_complete|Complete\?( \(column \d+\))?")
 CHECKBOX = re.compile(r".+___\w+|.*\(choice=.*\)", re.DOTALL)
 
 
+def is_unit_heading(heading: str, headings: Sequence[str]) -> bool:
+    """Whether a heading announces units: glucose_unit, or weight_unit_v1 beside weight_v1."""
+    return bool(UNIT_HEADING.fullmatch(plain(heading)) or named_measurements(heading, headings))
+
+
 def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
     """Return the headings that a column of units names: glucose, for glucose_unit."""
-    parts = UNIT_HEADING.fullmatch(plain(qualifier))
-    if parts is None:
+    name = plain(qualifier)
+    if re.fullmatch(UNIT_WORD, name):
+        return _adjacent_values(qualifier, headings)
+    # The measurement's heading lacks the word for unit, wherever that stands. Try both readings
+    # of an s after it, as in unit_sodium.
+    patterns = []
+    for word in re.finditer(UNIT_WORD, name):
+        stem = re.escape(name[: word.start()])
+        for rest in (name[word.end() :], name[word.start() :].removeprefix("unit")):
+            suffix = re.escape(rest)
+            patterns += [stem + VALUE_ENDING + suffix, stem + suffix + VALUE_ENDING]
+    if parts := UNIT_HEADING.fullmatch(name):
+        patterns.append(re.escape("".join(parts.groups(""))) + VALUE_ENDING)
+    if not patterns:
         return []
-    pattern = re.compile(re.escape("".join(parts.groups(""))) + VALUE_ENDING)
-    return [heading for heading in headings if pattern.fullmatch(plain(heading))]
+    pattern = re.compile("|".join(patterns))
+    return [other for other in headings if other != qualifier and pattern.fullmatch(plain(other))]
+
+
+def _adjacent_values(qualifier: str, headings: Sequence[str]) -> list[str]:
+    """Return what a bare `unit` names: headings such as result right before it, or else a value
+    right after it. Any other result or pressure is a variable of its own."""
+    values: list[str] = []
+    for heading in reversed(_before(qualifier, headings)):
+        if not re.fullmatch(VALUE_ENDING, plain(heading)):
+            break
+        values.insert(0, heading)
+    following = headings[headings.index(qualifier) + 1 :][:1]
+    return values or [heading for heading in following if plain(heading) in ("value", "wert")]
 
 
 def measurements_of(qualifier: str, headings: Sequence[str]) -> list[str]:
     """Return the headings that a column of units names, or else the one before it."""
+    return named_measurements(qualifier, headings) or _before(qualifier, headings)[-1:]
+
+
+def _before(qualifier: str, headings: Sequence[str]) -> list[str]:
     before = headings[: headings.index(qualifier)]
-    candidates = [heading for heading in before if not ANNOTATION.fullmatch(plain(heading))]
-    return named_measurements(qualifier, headings) or candidates[-1:]
+    return [heading for heading in before if not ANNOTATION.fullmatch(plain(heading))]
 
 
 def is_blank(cell: str) -> bool:
@@ -80,7 +115,7 @@ def unfilled_rows(columns: Mapping[str, Cells], status: str, cell: str) -> Mask:
     return rows & has_no
 
 
-def changes_others(heading: str, cell: str, meaning: str) -> bool:
+def changes_others(heading: str, cell: str, meaning: str, headings: Sequence[str]) -> bool:
     """Whether a recoding answers for a qualifier. '2 x daily' may just be a category's value."""
     if meaning == BOXES_UNKNOWN:
         return FORM_STATUS.fullmatch(heading) is not None
@@ -88,7 +123,7 @@ def changes_others(heading: str, cell: str, meaning: str) -> bool:
         return meaning != NO_UNIT
     if multiple_in(meaning) is None:
         return False
-    return UNIT_HEADING.fullmatch(plain(heading)) is not None or is_quotient(cell)
+    return is_unit_heading(heading, headings) or is_quotient(cell)
 
 
 def is_quotient(cell: str) -> bool:

@@ -308,6 +308,23 @@ async def test_a_founder_answers_for_shared_codes_units_and_forms(peers):
         assert values["pain_complete"] == {"boxes unknown": "0"}
 
 
+async def test_a_founder_answers_for_blank_units_and_units_without_a_measurement(peers):
+    names, *rows = ward().splitlines()
+    lines = [f"{names},weight,weight_unit,device,unit"]
+    for n, row in enumerate(rows):
+        weight = f"{60 + n % 23},{'kg' if n % 5 else ''}"
+        lines.append(f"{row},{weight},{'old' if n % 7 else 'new'},{'cm' if n % 3 else 'in'}")
+    async with peers(certified=True) as start:
+        a = await start("a")
+        await choose(a, "\n".join(lines))
+        state = await a.call("steps.draft", form=STUDY)
+        answers = {"weight_unit=(no unit)": True, "unit=in": False}
+        assert [doubt["id"] for doubt in state["doubts"]] == list(answers)
+        await a.call("steps.match", answers=answers)
+        await a.call("steps.submit")
+        assert a.job.posted.job.data.columns["weight"]["unit"] == "kg"
+
+
 async def test_an_owner_says_what_a_code_and_a_third_spelling_stand_for(peers):
     async with peers(certified=True) as start:
         a = await start("a")

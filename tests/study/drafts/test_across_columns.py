@@ -12,6 +12,7 @@ from gossipd_study.drafts.report import OPEN_QUESTIONS
 from gossipd_study.drafts.table_report import compare
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
+from learner.data.tables.qualifiers import measurements_of
 from learner.job.columns import OwnTable
 
 ROWS = 120
@@ -91,6 +92,9 @@ def test_an_ordinary_value_is_no_code_because_of_another_column(table, code, oth
         ("glucose", "glucose_unit", UNITS),
         ("valuenum", "valueuom", UNITS),
         ("LBSTRESN", "LBSTRESU", UNITS),
+        ("glucose_v1", "glucose_unit_v1", UNITS),
+        ("glucose_v1", "glucose_unit_v1", numpy.where(IS_ODD, 2, 1)),
+        ("sugar", "unit_sugar", UNITS),
         ("glucose", "measured in", UNITS),
         ("glucose", "glucose_unit", numpy.where(IS_ODD, 2, 1)),
     ],
@@ -192,7 +196,7 @@ def test_the_boxes_of_an_unfilled_form_are_unknown_after_the_answer(
     assert fitted.missing == {box: (IS_ODD & ~is_ticked).sum()}
 
 
-@pytest.mark.parametrize("between", ["flag", "range_high"])
+@pytest.mark.parametrize("between", ["flag", "range_high", "method"])
 def test_a_unit_belongs_to_the_measurement_before_its_annotations(table, between):
     lab = table(glucose=MIXED, **{between: AGES[::-1]}, unit=UNITS)
     job, questions = found(lab)
@@ -204,6 +208,44 @@ def test_a_unit_belongs_to_the_measurement_before_its_annotations(table, between
 def test_a_bare_unit_between_two_measurements_is_given_to_neither(table):
     job, _ = found(table(unit=["mg/dL"] * ROWS, glucose=GLUCOSE))
     assert job["age"].unit == job["glucose"].unit == ""
+
+
+@pytest.mark.parametrize(
+    ("headings", "measurements"),
+    [
+        ("glucose unit result", "glucose"),
+        ("weight unit systolic diastolic", "weight"),
+        ("result weight unit num", "weight"),
+        ("weight systolic diastolic unit", "systolic diastolic"),
+        ("test result flag unit", "result"),
+        ("test unit value", "value"),
+        ("weight_v1 weight_v2 height_v1 weight_unit_v1", "weight_v1"),
+        ("systolic weight unit_systolic", "systolic"),
+    ],
+)
+def test_which_columns_a_unit_belongs_to(headings, measurements):
+    (unit,) = [heading for heading in headings.split() if "unit" in heading]
+    assert measurements_of(unit, headings.split()) == measurements.split()
+
+
+def test_two_scales_of_temperature_are_asked_about_without_a_factor(table):
+    celsius = 36 + WALKS / 2
+    ward = table(
+        body_temperature=numpy.where(IS_ODD, celsius * 1.8 + 32, celsius),
+        temp_unit=numpy.where(IS_ODD, "F", "C"),
+    )
+    question = found(ward)[1][0]
+    assert "body_temperature has numbers in the unit F" in question
+    assert "FACTOR" not in question
+
+
+def test_two_units_without_a_measurement_are_reported(table):
+    lab = table(glucose=MIXED, device=numpy.where(WALKS > 3, "old", "new"), unit=UNITS)
+    job, (question,) = found(lab)
+    assert "mg/dL and mmol/L" in question
+    assert "COLUMN_unit" in question
+    assert "COLUMN_unit" in str(fit(lab.copy(), job).notes)
+    assert not found(lab, values={"unit": {"mmol/L": "mmol/L"}})[1]
 
 
 def test_two_spellings_of_micro_are_one_unit(table):
