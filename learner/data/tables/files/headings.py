@@ -41,6 +41,9 @@ from learner.data.tables.files.preambles import (
 from learner.data.tables.files.quotes import Row
 
 MAX_TITLES = 50  # the number of rows that are tried as the header
+MAX_SUBHEADINGS = 8  # the rows below these lines show what the columns hold
+# A subheading contradicts this many more columns than it fits, since a record may have an odd cell.
+MIN_CONTRADICTIONS = 2
 
 
 class SubheadingsNote(LossNote):
@@ -71,63 +74,123 @@ def find_start(rows: Sequence[Row], preparation: int) -> Start:
         notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
 
     first_record = place + 1
-    if subheadings := _subheadings(rows[first_record:], len(names)):
+    subheadings, doubtful = _subheadings(rows[first_record:], len(names))
+    if subheadings:
         lines = in_lines([row.begin for row in subheadings[:SHOWN_LINES]], len(subheadings))
         if preparation >= SUBHEADINGS:
             first_record += len(subheadings)
+            names = _with_options(names, subheadings[0])
             notes.append(SubheadingsNote(f"headings below the column names are left out ({lines})"))
         else:
             notes.append(f"further headings seem to be read as records ({lines}): delete them")
+    if doubtful:
+        notes.append(f"line {doubtful.begin} is read as a record: delete it if it has headings")
     return Start(names, first_record, bool(preamble_length), tuple(notes))
 
 
-def _subheadings(below: Sequence[Row], width: int) -> list[Row]:
-    """Return the subheadings with which the rows `below` a header begin.
-
-    Such a line shares nothing with the records: it has no number, and no cell that occurs again in
-    its column. It also contradicts several columns, since a record may have one odd cell."""
-    if not below or has_numbers(below[0].cells):
-        return []
-    lines = [_stated_cells(row) for row in below[:LARGE_TABLE_ROWS] if len(row.cells) == width]
-    # Subheadings may share cells with each other. Only numbers show where they end at the latest.
-    first_numeric = next((n for n, cells in enumerate(lines) if any(map(_is_number, cells))), 0)
-    counts = [Counter(filter(None, cells)) for cells in zip(*lines[first_numeric:], strict=True)]
-    own_count = 0 if first_numeric else 1
-    candidates = []
-    for row, cells in zip(below, lines, strict=False):
-        occurrences = (column[cell] for column, cell in zip(counts, cells, strict=True))
-        is_repeated = max(occurrences) > own_count
-        if len(row.cells) != width or is_repeated or any(map(_is_number, cells)):
+def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | None]:
+    """Return the subheadings with which the rows `below` a header begin, and the next row if that
+    may be one too."""
+    rows = [row for row in below[:LARGE_TABLE_ROWS] if len(row.cells) == width]
+    first_sure_record = min(MAX_SUBHEADINGS, (len(rows) + 1) // 2)
+    subheadings: list[Row] = []
+    for row in below[:first_sure_record]:
+        if len(row.cells) != width:
             break
-        candidates.append(row)
-    if not candidates:
-        return []
-
-    records = lines[len(candidates) :]
-    is_regular = [_is_regular(cells) for cells in zip(*records, strict=True)]
-    subheadings = []
-    for row, cells in zip(candidates, lines, strict=False):
-        contradictions = [cell for cell in itertools.compress(cells, is_regular) if cell]
-        if len(contradictions) < 2:
-            break
+        place = len(subheadings)
+        if _numbers_the_columns(row):
+            # A record may be 1, 2, 3 too. But it would fit each column, and seldom come first.
+            columns = (_column(rows[place + 1 :], index) for index in range(width))
+            if not subheadings and not any(map(_lacks, columns, map(tidy, row.cells))):
+                break
+        else:
+            contradictions = _count_contradictions(rows, place, first_sure_record)
+            if contradictions < MIN_CONTRADICTIONS:
+                break
+            if contradictions - _count_fits(row, rows[first_sure_record:]) < MIN_CONTRADICTIONS:
+                return subheadings, row
         subheadings.append(row)
-    return subheadings
+    return subheadings, None
 
 
-def _stated_cells(row: Row) -> list[str]:
-    """Return a row's cells, with '' for each missing value."""
-    cells = map(tidy, row.cells)
-    return ["" if is_missing(cell) or is_missing_word(cell) else cell for cell in cells]
+def _count_contradictions(rows: Sequence[Row], place: int, first_sure_record: int) -> int:
+    """Count the texts of a row that are new to a column of amounts or of repeated values."""
+    records = rows[first_sure_record:]
+    count = 0
+    for index, cell in enumerate(map(_stated, rows[place].cells)):
+        if not cell or _is_number(cell) or any(tidy(row.cells[index]) == cell for row in records):
+            continue
+        column = _column(records, index)
+        counts = Counter(_column(rows, index))
+        # The first records of a sorted table may share a rare value.
+        is_new_class = counts[cell] == 1 and min(map(counts.__getitem__, column), default=0) > 1
+        count += are_amounts(column) or is_new_class
+    return count
+
+
+def _count_fits(row: Row, records: Sequence[Row]) -> int:
+    """Count the cells of a row that are like those of the `records`. The only value of a column
+    does not count: a survey writes an option's label both above its column and in it."""
+    count = 0
+    for index, cell in enumerate(map(_stated, row.cells)):
+        if cell and len(set(column := _column(records, index))) > 1:
+            count += cell in column or (_is_number(cell) and are_amounts(column))
+    return count
+
+
+def _numbers_the_columns(row: Row) -> bool:
+    """Whether a row is 1, 2, 3 and so on, as below the headings of a printed form."""
+    return len(row.cells) > 2 and all(
+        tidy(cell) == str(position) for position, cell in enumerate(row.cells, 1)
+    )
+
+
+def _lacks(column: Sequence[str], cell: str) -> bool:
+    """Whether a column has only repeated values, and the cell is none of them."""
+    return min(Counter(column).values(), default=0) > 1 and cell not in column
+
+
+def _column(rows: Sequence[Row], index: int) -> list[str]:
+    """Return a column's cells without the missing values."""
+    return [cell for row in rows if (cell := _stated(row.cells[index]))]
+
+
+def _stated(cell: str) -> str:
+    """Return a tidy cell, or '' for a missing value."""
+    cell = tidy(cell)
+    return "" if is_missing(cell) or is_missing_word(cell) else cell
+
+
+def _with_options(names: Sequence[str], subheading: Row) -> tuple[str, ...]:
+    """Name the columns of a multiple-choice question by that question and their options.
+
+    SurveyMonkey writes the question only above its first option."""
+    options = [tidy(cell) for cell in subheading.cells]
+    is_further = [not name and bool(option) for name, option in zip(names, options, strict=True)]
+    question = ""
+    full_names = []
+    for index, name in enumerate(names):
+        question = name or question
+        is_option = is_further[index] or (bool(name) and any(is_further[index + 1 : index + 2]))
+        full_names.append(
+            f"{question} {options[index]}".strip() if question and is_option else name
+        )
+    return tuple(full_names)
+
+
+def _has_options(names: Sequence[str], below: Sequence[Row]) -> bool:
+    """Whether a subheading below `names` has the only value of a column without a name."""
+    if sum(map(bool, names)) < 2 or not (subheadings := _subheadings(below, len(names))[0]):
+        return False
+    records = [row for row in below[1:LARGE_TABLE_ROWS] if len(row.cells) == len(names)]
+    return any(
+        not name and set(_column(records, index)) == {tidy(subheadings[0].cells[index])}
+        for index, name in enumerate(names)
+    )
 
 
 def _is_number(cell: str) -> bool:
     return number(cell) is not None or bool(AMOUNT.fullmatch(cell)) or has_spaced_number(cell)
-
-
-def _is_regular(cells: Sequence[str]) -> bool:
-    """Whether a new text would contradict a column: it has amounts, or only repeated values."""
-    counts = Counter(filter(None, cells))
-    return are_amounts(cells) or min(counts.values(), default=0) > 1
 
 
 def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
@@ -179,7 +242,8 @@ def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int
         looks_like_header = (
             not has_numbers(names) and bool(rows_below) and has_numbers(rows_below[0].cells)
         )
-        if len(names) == width and 2 * sum(map(bool, names)) <= width:
+        is_sparse = len(names) == width and 2 * sum(map(bool, names)) <= width
+        if is_sparse and not (preparation >= SUBHEADINGS and _has_options(names, rows_below)):
             continue  # a title with empty cells beside it
         names = _repaired(names, width, full_rows, looks_like_header=looks_like_header)
         # A row of another width is skipped as a title. But if it looks like the header of most rows
@@ -197,7 +261,7 @@ def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int
             continue
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
-        is_explained = preparation >= SUBHEADINGS and _subheadings(rows_below, width)
+        is_explained = preparation >= SUBHEADINGS and _subheadings(rows_below, width)[0]
         if not is_explained and _has_second_header(names, full_rows):
             raise Unclear(
                 Message(

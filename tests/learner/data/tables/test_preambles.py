@@ -117,3 +117,57 @@ def test_an_odd_first_record_is_no_subheading(tmp_path, first):
     table = written(tmp_path, [NAMES, first, *ROWS, ["Sy", "f", "", "", ""]], ",")
     assert len(table) == len(ROWS) + 2
     assert not table.needed_preparation
+
+
+SURVEY = [[30 + n, ["yes", "no"][n % 2], ["Headache", "", ""][n % 3], n % 7] for n in range(30)]
+ASKED = ["How old?", "Died?", "Pain", "Score"]
+
+
+@pytest.mark.parametrize(
+    "below",
+    [
+        [["How old?", "Died?", "Headache", ""], IDS[:4]],
+        [["How old?", "Died?", 2020, ""], IDS[:4]],
+        [["How old?", "Died?", "Pain", 2020], IDS[:4]],
+        [ASKED, ["QID1", "QID2", 3, ""]],
+        [ASKED, [1, 2, 3, 4]],
+        [[1, 2, 3, 4]],
+    ],
+)
+def test_contradicted_columns_outweigh_a_cell_that_fits(tmp_path, below):
+    lines = [["age", "died", "Q3", "Q4"], *below, *SURVEY]
+    table = written(tmp_path, lines, ",")
+    assert list(table.columns) == lines[0]
+    assert (len(table), table.needed_preparation) == (len(SURVEY), 7)
+
+
+def test_a_line_that_may_be_a_record_or_a_subheading_is_named(tmp_path):
+    lines = [["age", "died", "Q3", "Q4"], ["How old?", "Died?", "", 2020], *SURVEY]
+    table = written(tmp_path, lines, ",")
+    assert len(table) == len(SURVEY) + 1
+    assert "line 2 is read as a record" in table.notes[-1]
+
+
+@pytest.mark.parametrize(
+    "records",
+    [
+        [[1, 2, 3], *([n + 2, n % 5, n % 4] for n in range(30))],
+        [*[["a", "x", "u"]] * 3, *[["b", "y", "v"]] * 30],
+    ],
+)
+def test_first_records_that_only_look_like_subheadings_stay(tmp_path, records):
+    table = written(tmp_path, [["q1", "q2", "q3"], *records], ",")
+    assert (len(table), table.notes) == (len(records), [])
+
+
+@pytest.mark.parametrize("options", [2, 9])
+def test_the_options_of_a_multiple_choice_question_keep_their_names(tmp_path, options):
+    labels = [f"Sign {letter}" for letter in "ABCDEFGHI"[:options]]
+    lines = [
+        ["age", "died", "Which signs?", *[""] * (options - 1)],
+        ["Open-Ended Response", "Response", *labels],
+        *([*row[:2], *(label if row[2] else "" for label in labels)] for row in SURVEY),
+    ]
+    table = written(tmp_path, lines, ",")
+    assert list(table.columns) == ["age", "died", *(f"Which signs? {label}" for label in labels)]
+    assert len(table) == len(SURVEY)
