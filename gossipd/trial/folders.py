@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -12,6 +13,7 @@ from pathlib import Path
 from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
 from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
+from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_of_tool
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
@@ -34,6 +36,8 @@ class Mirrors:
         self._run_folder = root
         self.directory = directory.resolve()
         self.script = script.resolve()
+        began_at = time.time() - CLOCK_TICK_S
+        self.originals = Originals(root / ORIGINALS_FOLDER, self.directory, began_at)
         self._prepared = Mirror(root / PREPARED)
         self._prepared_paths: list[Path] | None = None  # None until the first script has attached
 
@@ -98,7 +102,8 @@ class ComparisonFiles:
         prepared = Mirror(self._folder / PREPARED)
         for root in self._folder.glob("*-*/owner*"):  # an interrupted run has not been pruned
             Mirror(root).prune(prepared)
-        if written := files_in(self._folder):
+        copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
+        if written := sorted(set(files_in(self._folder)) - set(copies.values())):
             example = min(
                 written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
             )
@@ -107,8 +112,14 @@ class ComparisonFiles:
                 f" ({data_size(_size_of(written))}) is in {self._folder}, such as"
                 f" {example.relative_to(self._folder)}"
             )
-        else:
+        elif not copies:
             remove_tree(self._folder, ignore_errors=True)
+        if copies:
+            notes.append(
+                f"a script has changed or deleted {_names_of(copies)}, outside its copy of your"
+                f" folder. What {'they' if len(copies) > 1 else 'it'} had before is kept in"
+                f" {os.path.commonpath(list(copies.values()))}"
+            )
         after = self._versions()
         if changed := {path for path, _ in self._before.items() ^ after.items()}:
             notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
@@ -125,7 +136,7 @@ class ComparisonFiles:
             _, subfolders, files = next(os.walk(folder), ("", [], []))
             if "pyvenv.cfg" in files and folder != folders[0]:
                 continue
-            visible = [folder / name for name in sorted(subfolders) if not _is_of_tool(name)]
+            visible = [folder / name for name in sorted(subfolders) if not is_of_tool(name)]
             folders += [path for path in visible if path != self._folder and not _is_loop(path)]
             for file in (folder / name for name in files):
                 with contextlib.suppress(OSError):
@@ -164,12 +175,7 @@ def deleted_files_note(logs: Iterable[Path]) -> str:
 
 
 def _is_in_tool_folder(path: Path) -> bool:
-    return any(map(_is_of_tool, _shortened(path).parent.parts))
-
-
-def _is_of_tool(folder_name: str) -> bool:
-    """Whether a folder is hidden, or a cache."""
-    return folder_name.startswith((".", "__pycache__", "torchinductor_"))
+    return any(map(is_of_tool, _shortened(path).parent.parts))
 
 
 def _is_loop(folder: Path) -> bool:

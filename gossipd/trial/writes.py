@@ -1,7 +1,7 @@
 """Watches which files a script writes, from within its process.
 
-It sees Python's own functions through an audit hook (PEP 578), `torch.save` and safetensors. Other
-compiled code, and programs that the script starts, write unseen.
+It sees Python's own functions through an audit hook (PEP 578), `torch.save`, TorchScript and
+safetensors. Other compiled code, and programs that the script starts, write unseen.
 """
 
 from __future__ import annotations
@@ -18,12 +18,14 @@ from types import ModuleType
 from typing import Any
 
 from gossipd.trial.after_import import after_import
-from gossipd.trial.mirror import Mirror
+from gossipd.trial.mirror import Mirror, files_in
+from gossipd.trial.originals import Originals
 
 # Environment variables: the file that lists the paths written outside of a mirror, each ended by a
-# zero byte, and the root of the mirror.
+# zero byte; the root of the mirror; and the comparison's `Originals`.
 WRITES = "GOSSIPD_WRITES"
 MIRROR = "GOSSIPD_MIRROR"
+ORIGINALS = "GOSSIPD_ORIGINALS"
 WRITES_LOG = "writes"  # the usual name of that file
 DELETIONS_LOG = "deletions"  # beside it, in the same format
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
@@ -38,15 +40,29 @@ ENTRIES = {
     "os.symlink": [1],
 }
 DELETIONS = ("os.remove", "shutil.rmtree")
+# These may destroy a file's content. `os.utime` would hide that the file is the user's.
+OVERWRITES = ("open", "os.truncate", "os.utime", "sqlite3.connect")
+REMOVALS = (*DELETIONS, "os.rename")
 CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
+# The classes of `torch.jit` that have a `save` of their own, with the name of its argument.
+TORCHSCRIPT_SAVERS = {
+    "ScriptModule": "f",
+    "RecursiveScriptModule": "f",
+    "ScriptFunction": "filename",
+}
 
 
 @functools.cache
 def watch() -> None:
     """Begin to watch, as the environment says."""
     root = os.environ.get(MIRROR)
-    watcher = _Watcher(Path(os.environ[WRITES]), Mirror(Path(root)) if root else None)
+    originals = os.environ.get(ORIGINALS)
+    watcher = _Watcher(
+        Path(os.environ[WRITES]),
+        Mirror(Path(root)) if root else None,
+        Originals.from_text(originals) if originals else None,
+    )
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
         if event in EVENTS:
@@ -63,6 +79,10 @@ def watch() -> None:
 
     def watch_torch(torch: Any) -> None:
         torch.save = torch.serialization.save = announcing(torch.save, "f")
+        # `torch.jit.save` calls these too. TorchScript is deprecated, so they may go.
+        for name, keyword in TORCHSCRIPT_SAVERS.items():
+            if scripted := getattr(getattr(torch, "jit", None), name, None):
+                scripted.save = announcing(scripted.save, keyword)
 
     def watch_safetensors(module: ModuleType) -> None:
         # Libraries import `save_file` by name, so replace the function that it calls.
@@ -74,9 +94,10 @@ def watch() -> None:
 
 
 class _Watcher:
-    def __init__(self, log: Path, mirror: Mirror | None) -> None:
+    def __init__(self, log: Path, mirror: Mirror | None, originals: Originals | None) -> None:
         self._log = log
         self._mirror = mirror
+        self._originals = originals
         self._logged: set[Path] = set()
         self._began_at = time.time()
         self._begin_process()
@@ -115,6 +136,9 @@ class _Watcher:
         path = path.parent.resolve() / path.name
         if self._mirror is not None and path.is_relative_to(self._mirror.root):
             return
+        if self._originals is not None:
+            for file in _endangered(event, path):
+                self._originals.keep(file)
         if event in ("open", "os.rename", "sqlite3.connect") and path not in self._logged:
             self._logged.add(path)
             _append(path, self._log)
@@ -124,6 +148,13 @@ class _Watcher:
     def _is_older_than_script(self, path: Path) -> bool:
         """Tell the user's files from the script's temporary ones."""
         return os.path.exists(path) and path.stat().st_mtime < self._began_at - CLOCK_TICK_S
+
+
+def _endangered(event: str, path: Path) -> list[Path]:
+    """Return the files whose content an event may destroy."""
+    if event in OVERWRITES:
+        return [Path(os.path.realpath(path))]
+    return files_in(path) if event in REMOVALS else []
 
 
 def logged_paths(log: Path) -> set[Path]:

@@ -43,7 +43,7 @@ from gossipd.system.processes import exit_reason, may_have_lacked_memory
 from gossipd.system.shared_memory import map_memory
 from gossipd.trial.folders import Mirrors
 from gossipd.trial.mirror import Mirror
-from gossipd.trial.writes import MIRROR, WRITES, WRITES_LOG
+from gossipd.trial.writes import MIRROR, ORIGINALS, WRITES, WRITES_LOG
 from learner import seeds
 from learner.data.dataset import Dataset
 from learner.errors import LearnerError
@@ -359,6 +359,7 @@ class _Starter:
             file = os.path.relpath(self._mirrors.script, self._mirrors.directory)
             script = replace(script, file=file, directory=str(directory))
             variables |= {MIRROR: str(mirror.root), "PWD": str(directory)}
+            variables[ORIGINALS] = self._mirrors.originals.to_text()
         start = Start(
             script.words,
             script.directory,

@@ -2,8 +2,10 @@
 
 import importlib.util
 import json
+import shutil
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -14,6 +16,7 @@ from gossipd import split
 from gossipd.parts import PART
 from gossipd.trial import mirror
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
+from gossipd.trial.originals import Originals, changed_files
 from learner.job.reading import job_from_table
 from learner.lab import Script, run_script
 
@@ -118,6 +121,69 @@ def save():
 """
     (note,) = compare(script + TRAIN, capsys)["notes"]
     assert note.startswith(f"a script has deleted {project.parent / 'old'}, outside")
+
+
+ESCAPES = """
+from pathlib import Path
+import os, shutil
+def save():
+    traced = torch.jit.trace(torch.nn.Linear(2, 1), torch.ones(2))
+    traced.save("out/traced.pt")
+    torch.jit.save(torch.jit.script(torch.nn.Linear(2, 1)), "../data/traced.pt")
+    torch.jit.trace(torch.neg, torch.ones(2)).save("out/function.pt")
+    torch.save(model.state_dict(), Path("out/resolved.pt").resolve())
+    beside = Path("../beside").resolve()
+    open(beside / "opened.pt", "r+").close()
+    open(beside / "new.pt", "w").write("new")
+    if gossipd.part()[0] == 0:
+        (beside / "touched.pt").touch()
+        traced.save(beside / "touched.pt")
+        Path("renamed").write_text("new")
+        os.replace("renamed", beside / "replaced.pt")
+        shutil.rmtree(Path("../old").resolve(), ignore_errors=True)
+"""
+
+
+def test_a_file_that_is_changed_past_the_mirror_is_copied_first(
+    project, capsys, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temporary"))
+    Path("../beside").mkdir()
+    safe = ["out/traced.pt", "out/function.pt", "../data/traced.pt", "../beside/opened.pt"]
+    changed = ["out/resolved.pt", "../beside/touched.pt", "../beside/replaced.pt", "../old/a.pt"]
+    content = b"mine" * SMALL_BYTES
+    for name in safe + changed:
+        Path(name).write_bytes(content)
+    notes = compare(ESCAPES + TRAIN, capsys)["notes"]
+
+    assert [name for name in safe if Path(name).read_bytes() != content] == []
+    (kept,) = Path(tempfile.gettempdir()).glob("gossipd-compare-*/originals")
+    copies = {Mirror(kept).place_of(Path(name).resolve()) for name in changed}
+    assert set(mirror.files_in(kept)) == copies
+    assert {copy.read_bytes() == content for copy in copies} == {True}
+    (note,) = [note for note in notes if str(kept) in note]
+    assert all(Path(name).name in note for name in changed)
+
+
+def test_the_first_copy_of_a_file_wins_and_a_cache_gets_none(tmp_path, monkeypatch):
+    project = tmp_path / ".hidden/project"
+    (project / ".cache").mkdir(parents=True)
+    file = project / "model.pt"
+    for path in (file, project / ".cache/model.pt"):
+        path.write_text("mine")
+    originals = Originals(tmp_path / "originals", project, time.time() + 60)
+    originals.keep(project / ".cache/model.pt")
+
+    def copy_too_late(source, target):
+        Mirror(originals.root).place_of(file).write_text("mine")  # as another process does
+        target.write_text("half")
+
+    monkeypatch.setattr(shutil, "copy2", copy_too_late)
+    originals.keep(file)
+    file.write_text("changed")
+    originals.keep(file)
+    copies = changed_files(originals.root)
+    assert [(path, copy.read_text()) for path, copy in copies] == [(file, "mine")]
 
 
 def test_a_split_ignores_the_default_device(monkeypatch):

@@ -1,0 +1,85 @@
+"""Keeps a copy of each file of the user that a script changes outside its mirror.
+
+An absolute path leads past the mirror, and `Path.resolve` gives one for a linked file.
+
+Rules kept here:
+- a copy is complete before any script changes the file, and the first copy is never replaced;
+- a file that is younger than the comparison is a script's own, and gets no copy. Nor does one in a
+  hidden folder or a cache.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from gossipd.trial.mirror import Mirror, files_in, version_of
+
+ORIGINALS_FOLDER = "originals"  # within the comparison's folder
+UNFINISHED = ".gossipd-"  # how the name of a copy begins until it is complete
+
+
+@dataclass(frozen=True, slots=True)
+class Originals:
+    """The copies of one comparison."""
+
+    root: Path  # they are laid out as in a mirror
+    directory: Path  # the user's working directory, which may itself be in a hidden folder
+    began_at: float  # the Unix time at which the comparison began
+
+    def to_text(self) -> str:
+        """Encode this for an environment variable."""
+        return json.dumps([str(self.root), str(self.directory), self.began_at])
+
+    @classmethod
+    def from_text(cls, text: str) -> Originals:
+        """The inverse of `to_text`."""
+        root, directory, began_at = json.loads(text)
+        return cls(Path(root), Path(directory), began_at)
+
+    def keep(self, file: Path) -> None:
+        """Copy a file that is about to change, unless it needs no copy. Raises OSError."""
+        copy = Mirror(self.root).place_of(file)
+        if copy.exists() or not self._is_of_user(file):
+            return
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        unfinished = copy.with_name(f"{UNFINISHED}{os.getpid()}")
+        try:
+            shutil.copy2(file, unfinished)
+            os.link(unfinished, copy)  # unlike a rename, this replaces nothing
+        except OSError:
+            if not copy.exists():  # else another process was faster
+                raise
+        finally:
+            unfinished.unlink(missing_ok=True)
+
+    def _is_of_user(self, file: Path) -> bool:
+        folders = [folder for folder in file.parents if not self.directory.is_relative_to(folder)]
+        if any(is_of_tool(folder.name) for folder in folders):
+            return False
+        with contextlib.suppress(OSError):
+            status = file.stat()
+            is_older = min(status.st_mtime, status.st_ctime) < self.began_at
+            return is_older and status.st_size > 0 and file.is_file()
+        return False
+
+
+def changed_files(root: Path) -> Iterator[tuple[Path, Path]]:
+    """Yield each changed or deleted file with its copy, and delete the other copies in `root`."""
+    for copy in files_in(root):
+        file = Mirror(root).original_of(copy)
+        if copy.name.startswith(UNFINISHED) or version_of(file) == version_of(copy):
+            with contextlib.suppress(OSError):
+                copy.unlink()
+        else:
+            yield file, copy
+
+
+def is_of_tool(folder_name: str) -> bool:
+    """Whether a folder is hidden, or a cache."""
+    return folder_name.startswith((".", "__pycache__", "torchinductor_"))
