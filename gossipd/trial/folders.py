@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import tempfile
 import time
 from collections import Counter
@@ -59,20 +60,36 @@ class Mirrors:
 
     def share_downloads(self, first: Mirror, *, until: float) -> None:
         """Give all later owners the large files and folders that the first one has created, or each
-        would download its data again. What has changed after the Unix time `until` may depend on
-        that owner's part, and stays its own."""
+        would download its data again. They also get the small ones beside these, such as an index.
+        What has changed after the Unix time `until` may depend on that owner's part, and stays its
+        own."""
         if self._prepared_paths is not None:
             return
         self._prepared_paths = []
-        for entry in list(first.new_entries()):
-            files = files_in(entry)
-            is_common = all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files)
-            if is_common and _size_of(files) > SMALL_BYTES:
-                self._prepared_paths.append(first.original_of(entry))
-                shared = self._prepared.place_of(first.original_of(entry))
-                shared.parent.mkdir(parents=True, exist_ok=True)
+        common = [
+            entry
+            for entry in first.new_entries()
+            if all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files_in(entry))
+        ]
+        large = {entry for entry in common if _size_of(files_in(entry)) > SMALL_BYTES}
+        data_folders = {entry.parent for entry in large}
+        for entry in common:
+            original = first.original_of(entry)
+            # A small new folder in the working directory is for results, and must be new for all.
+            is_for_results = entry.is_dir() and original.parent == self.directory
+            is_beside = entry.parent in data_folders and bool(files_in(entry))
+            if entry not in large and (not is_beside or is_for_results):
+                continue
+            self._prepared_paths.append(original)
+            shared = self._prepared.place_of(original)
+            shared.parent.mkdir(parents=True, exist_ok=True)
+            if entry in large:
                 entry.rename(shared)
                 first.add(shared, entry)
+            elif entry.is_dir():
+                shutil.copytree(entry, shared, symlinks=True)
+            else:  # not moved, because it may be a log that is still open
+                shutil.copy2(entry, shared)
 
     def prune(self, mirror: Mirror) -> None:
         """Keep only what an ended script has written."""

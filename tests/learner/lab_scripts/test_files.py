@@ -15,6 +15,7 @@ from cli import gossipd
 from gossipd import split
 from gossipd.parts import PART
 from gossipd.trial import mirror
+from gossipd.trial.folders import Mirrors
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
 from gossipd.trial.originals import Originals, changed_files
 from learner.job.reading import job_from_table
@@ -184,6 +185,24 @@ def test_the_first_copy_of_a_file_wins_and_a_cache_gets_none(tmp_path, monkeypat
     originals.keep(file)
     copies = changed_files(originals.root)
     assert [(path, copy.read_text()) for path, copy in copies] == [(file, "mine")]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege")
+def test_later_owners_get_the_small_files_beside_a_prepared_large_one(project, tmp_path):
+    Path("data").mkdir()
+    mirrors = Mirrors(tmp_path / "temporary", project, project / "train.py")
+    mirrors.begin_run("alone")
+    first = mirrors.add(0)
+    large = ["data/train.bin", "download"]
+    beside = ["data/meta.json", "data/tokenizer/words", "download.sha256"]
+    own = ["out/log", "results/config"]
+    for name in large + beside + own:
+        file = first.place_of(project / name)
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(bytes(2 * SMALL_BYTES if name in large else 1))
+    mirrors.share_downloads(first, until=time.time() + 60)
+    second = mirrors.add(1).place_of(project)
+    assert [name for name in large + beside + own if (second / name).exists()] == large + beside
 
 
 def test_a_split_ignores_the_default_device(monkeypatch):
