@@ -136,7 +136,7 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     if cells.numbers is not None:
         # Codes, as in REDCap's raw export. But alcohol_units is a count, and unit is a ward.
-        is_named = re.match(".+unit(?!s)", plain(heading))
+        is_named = re.match(".+unit(?!s)", plain(heading)) is not None
         if not is_named or not qualifiers.named_measurements(heading, headings):
             return False
         return are_answers(numpy.unique(known_sample(cells.numbers)).tolist())
