@@ -26,6 +26,7 @@ MAIN_METRICS = ("auroc", "r2", "c_index")
 # This sign follows the state of a run that has warnings.
 MARK = "*"
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
+EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
 MAX_NOTES = 5  # the most notes on incomplete runs
 MAX_NAMES = 5  # the most names of owners in a cell
 
@@ -176,7 +177,7 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
         rows = ", ".join(str(run["row"]) for run in runs if warning in run["warnings"])
         notes.append(printable(f"{MARK} run {rows}: {warning}"))
     if any(run.get("earlier_metrics") for run in runs):
-        notes.append(f"{EARLIER} the script has not reported this metric for the last round")
+        notes.append(EARLIER_NOTE)
     incomplete = [run for run in runs if run.get("missing")]
     notes += [printable(incomplete_note(run)) for run in incomplete[-MAX_NOTES:]]
     if any(len(run.get("owners", ())) > 1 for run in runs):

@@ -5,15 +5,28 @@ in the table of runs (`cli.control.run_table`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING
 
 from cli.control.run_table import TRAIN_LOSS, main_metrics
 from cli.tables import number
+from gossipd.trainers.evaluation import SPEEDS
 
 if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
     from gossipd.api.runs import DescribedRun
+
+# A Trainer logs these beside its results. They are worth a curve, but say nothing of the model.
+PROGRESS = ("epoch", "grad_norm", "learning_rate")
+
+
+def result_names(names: Iterable[str]) -> list[str]:
+    """Select the metrics that sum a run up: no speeds, and no signs of a Trainer's progress."""
+    return [
+        name
+        for name in main_metrics(names)
+        if name not in PROGRESS and not (name.startswith("eval_") and name.endswith(SPEEDS))
+    ]
 
 
 def own_metrics(row: StoredRound) -> dict[str, float | None]:
@@ -49,7 +62,7 @@ def final_line(run: DescribedRun) -> str:
     if not metrics:
         return ""
     values = []
-    for name in sorted(main_metrics(metrics), key=lambda name: name == TRAIN_LOSS):
+    for name in sorted(result_names(metrics), key=lambda name: name == TRAIN_LOSS):
         age = " (of an earlier round)" if name in run.get("earlier_metrics", ()) else ""
         values.append(f"{name} {number(metrics[name])}{age}")
     state = " (incomplete)" if run.get("missing") else ""

@@ -12,7 +12,8 @@ import statistics
 from pathlib import Path
 from typing import Any
 
-from cli.control.run_table import main_metrics
+from cli.control.run_table import EARLIER, EARLIER_NOTE, TRAIN_LOSS
+from cli.control.script_metrics import result_names
 from cli.tables import number, percent, size, table
 from daemon.job.life import State
 from gossipd.client import USAGE, ControlError
@@ -30,6 +31,8 @@ def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
     # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the neighbours'
     # models that did not arrive. OWN WEIGHT is the weight of a peer's own model in its average.
     scores = _score_columns(summary["peers"], of_script=of_script)
+    if any(cell.startswith(EARLIER) for cells in scores.values() for cell in cells if cell):
+        notes.append(EARLIER_NOTE)
     head = ("PEER", "ROUND", *scores, "DISTANCE", "MISSED", "SENT", "OWN WEIGHT", "WEIGHTS")
     rows = [
         (
@@ -78,10 +81,25 @@ def _score_columns(peers: list[dict[str, Any]], *, of_script: bool) -> dict[str,
     }
     if not of_script:
         return columns
-    reported = [peer["reported"] or {} for peer in peers]
-    for name in main_metrics({name: None for metrics in reported for name in metrics}):
-        columns[name] = [number(metrics.get(name)) for metrics in reported]
+    final = [_final_cells(peer) for peer in peers]
+    for name in result_names({name: None for cells in final for name in cells}):
+        columns[name] = [cells.get(name) for cells in final]
     return {title: cells for title, cells in columns.items() if any(cells)}
+
+
+def _final_cells(peer: dict[str, Any]) -> dict[str, str]:
+    """Format a script's own metrics: those of its final model, or else the newest ones."""
+    metrics = peer["final_metrics"] or peer["reported"] or {}
+    has_own_column = {
+        TRAIN_LOSS: True,
+        "accuracy": peer["accuracy"] is not None,
+        "loss": peer["test_loss"] is not None,
+    }
+    return {
+        name: f"{EARLIER if name in peer['earlier_metrics'] else ''}{number(value)}"
+        for name, value in metrics.items()
+        if value is not None and not has_own_column.get(name)
+    }
 
 
 def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:

@@ -98,6 +98,7 @@ class Peer:
     lies: bool = False
     now: dict[str, Any] = field(default_factory=dict)
     history: list[dict[str, Any]] = field(default_factory=list)
+    script_run: dict[str, Any] = field(default_factory=dict)  # its last run, as in job.runs
 
     @property
     def name(self) -> str:
@@ -364,6 +365,9 @@ def run_scripts(
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:
         peer.refresh()
+        # No round has what a script reports of the final model.
+        runs = (peer.daemon.ask("job.runs") or {}).get("runs", ())
+        peer.script_run = next((run for run in runs if run["is_current"]), {})
     return is_done
 
 
@@ -482,6 +486,8 @@ def _peer_summary(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
         "accuracy": peer.last("accuracy_after"),
         "test_loss": peer.last("test_loss"),
         "reported": peer.last("reported"),
+        "final_metrics": peer.script_run.get("metrics") or {},
+        "earlier_metrics": peer.script_run.get("earlier_metrics") or {},
         "last": peer.now.get("last"),
         "shortfall": peer.now.get("shortfall", ""),
         "consensus_distance": peer.last("consensus_distance"),

@@ -23,6 +23,7 @@ def test_a_script_without_metrics_shows_its_last_rounds():
 
 def test_the_final_line_keeps_the_doubts_of_the_table():
     run = {"row": 2, "metrics": {"top1": 71.25}, "warnings": []}
+    run["metrics"] |= {"eval_steps_per_second": 1291, "epoch": 0.9}
     assert final_line(run) == "run 2: top1 71.25"
     run |= {"missing": "bob is away", "earlier_metrics": {"top1": 3}, "warnings": ["Not saved."]}
     assert final_line(run) == "run 2 (incomplete): top1 71.25 (of an earlier round). Not saved."

@@ -305,6 +305,7 @@ def evaluate():
         seen.append((peer.is_joint, model.weight.tolist()))
     return {"loss": model.weight.norm()}
 peer = gossipd.attach(model, optimizer, steps=40, evaluate=evaluate)
+peer.report(early=4321, late=1)
 while not peer.finished:
     optimizer.zero_grad()
     model(torch.randn(2)).square().backward()
@@ -312,6 +313,7 @@ while not peer.finished:
     peer.step()
     evaluate()
 torch.save(model.state_dict(), "model.pt")
+peer.report(late=1234, eval_runtime=1)
 json.dump(seen, open(f"seen{gossipd.part()[0]}", "w"))
 """
 
@@ -330,7 +332,9 @@ def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
         )
         == 0
     )
-    assert "several scripts have written model.pt, so" in capsys.readouterr().err
+    out, err = capsys.readouterr()
+    assert "several scripts have written model.pt, so" in err
+    assert (out.count("~4321"), out.count(" 1234"), "runtime" in out) == (2, 2, False)
     north, south = (json.loads(Path(f"seen{part}").read_text()) for part in range(2))
     of_south = [weights for _, weights in south]
     assert [is_joint for is_joint, _ in north] == [weights in of_south for _, weights in north]
