@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,22 +20,35 @@ SHELLS = ("bash", "zsh", "fish")  # the shells for which argcomplete can complet
 # The limit for standard input: twice the limit of an API request. The input may be a whole mail
 # that contains a ticket (an invitation to a network), and a mail may have pictures.
 MAX_INPUT_BYTES = 8 << 20
+# Both programs have the command `data`, with different actions.
+MISPLACED = {
+    "gossipctl data check": "gossipd data check",
+    "gossipd data share": "gossipctl data share",
+    "gossipd data agree": "gossipctl data agree",
+}
 
 
 class SuggestingParser(argparse.ArgumentParser):
     """Answers an unknown command with the nearest one, which may be the other program's."""
 
+    _words: Sequence[str] = ()  # what this parser has been given
+
+    def parse_known_args(self, args: Iterable[str] | None = None, namespace: Any = None) -> Any:
+        self._words = list(sys.argv[1:] if args is None else args)
+        return super().parse_known_args(self._words, namespace)
+
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         # argparse has no public hook. Should it drop this one, its own message returns.
         is_command = action.nargs == argparse.PARSER
         if is_command and action.choices is not None and value not in action.choices:
-            advice = _advice(self.prog, value, list(action.choices))
-            self.exit(2, f"{self.prog}: there is no command {value!r}; {advice}\n")
+            message = _about_unknown(self.prog, value, self._words, list(action.choices))
+            self.exit(2, f"{self.prog}: {message}\n")
         super()._check_value(action, value)
 
 
-def _advice(program: str, word: str, declared: Collection[str]) -> str:
-    """Say what to type in place of `word`. `program` may include a command: "gossipctl job"."""
+def _about_unknown(program: str, word: str, words: Sequence[str], declared: Collection[str]) -> str:
+    """Say what to type in place of `word`, which is among `words`. `program` may include a command:
+    "gossipctl job"."""
     import difflib  # imported here: --help should not wait for it
 
     programs: dict[str, str] = {}  # by command
@@ -45,9 +58,25 @@ def _advice(program: str, word: str, declared: Collection[str]) -> str:
             programs |= dict.fromkeys(names[other], other)
         declared = names[program]  # the parser may have only those on the command line
     programs |= dict.fromkeys(declared, program)
+    place = words.index(word) if word in words else 0
+    later = words[place + 1 :]
+    # gossipd has no options before its command, so argparse takes an option's value for that.
+    is_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
+    if is_value and (command := next((other for other in later if other in programs), None)):
+        meant = [programs[command], *later[later.index(command) :]]
+        meant += words[: place + 1 + later.index(command)]
+        return f"options follow the command; did you mean '{' '.join(meant)}'?"
+
+    unknown = f"there is no command {word!r}"
+    if meant_command := MISPLACED.get(f"{program} {word}"):
+        return f"{unknown}; did you mean '{meant_command}'?"
+    script = next((other for other in (word, *later[:1]) if other.endswith(".py")), None)
+    # In `gossipd lcoal train.py`, the word is a typo for another command that takes a script.
+    if script and (word == script or not difflib.get_close_matches(word, declared)):
+        return f"{unknown}; did you mean 'gossipd run {script}'?"
     if nearest := difflib.get_close_matches(word, programs, n=1):
-        return f"did you mean '{programs[nearest[0]]} {nearest[0]}'?"
-    return f"'{program} --help' lists the commands"
+        return f"{unknown}; did you mean '{programs[nearest[0]]} {nearest[0]}'?"
+    return f"{unknown}; '{program} --help' lists the commands"
 
 
 def described(help: str, *examples: str) -> dict[str, Any]:
