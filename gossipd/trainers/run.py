@@ -71,6 +71,13 @@ def tell_run_length(
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
         return
+    if 0 < wanted_steps <= resumed_at and not peer.round_s:
+        say(
+            f"the checkpoint is at step {resumed_at}, the end of this trainer's steps, so the"
+            " trainer only waits for the joint model. To train, start without that checkpoint, or"
+            " plan more steps"
+        )
+        return
     if resumed_at:
         say(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
@@ -85,7 +92,7 @@ def tell_run_length(
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
     elif wanted_steps and trainer_steps < run_steps:
         say(
-            f"this trainer's own steps end after {max(0, trainer_steps)} of the run's {run_steps}"
+            f"this trainer's own steps end after {trainer_steps} of the run's {run_steps}"
             " remaining ones. It then waits for the joint model. To train on your data until the"
             f" end, {remedy.format(resumed_at + run_steps)}"
         )

@@ -208,6 +208,54 @@ def test_a_resumed_trainer_goes_on_where_the_run_is(
     assert "resumed at step 1: the weights and the schedule" in capsys.readouterr().err
 
 
+def test_a_trainer_says_that_its_checkpoint_is_at_its_end(
+    learner, folder, wait_for_learner, capsys, monkeypatch
+):
+    monkeypatch.setenv("GOSSIPD_ALONE", "1")
+    hugging_face(folder, max_steps=2, save_strategy="steps")[0].train()
+    monkeypatch.delenv("GOSSIPD_ALONE")
+    trainer, _ = hugging_face(folder, max_steps=2)
+    beside(learner, lambda: (wait_for_learner(), trainer.train(resume_from_checkpoint=True)))
+    err = capsys.readouterr().err
+    assert "the checkpoint is at step 2, the end of this trainer's steps" in err
+    assert "max_steps=" not in err
+
+
+# A round has two steps, so the model is joint after each even step.
+VERDICTS = [(3, "is NOT known to be a joint model"), (4, "has the joint model of that step")]
+
+
+@pytest.mark.parametrize(("best_step", "verdict"), VERDICTS)
+def test_hugging_face_says_whether_its_best_checkpoint_is_joint(
+    learner, folder, wait_for_learner, capsys, best_step, verdict
+):
+    each_step = {"eval_strategy": "steps", "save_strategy": "steps", "eval_steps": 1}
+    each_step |= {"save_steps": 1, "metric_for_best_model": "score", "max_steps": 6}
+    trainer, rates = hugging_face(folder, **each_step)
+    trainer.compute_metrics = lambda _: {"score": -abs(len(rates) - best_step)}
+    beside(learner, lambda: (wait_for_learner(), trainer.train()))
+    assert f"checkpoint-{best_step}. It {verdict}" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("best_step", "verdict"), VERDICTS)
+def test_lightning_says_whether_its_best_checkpoint_is_joint(
+    learner, folder, wait_for_learner, capsys, best_step, verdict
+):
+    callbacks = pytest.importorskip("lightning.pytorch.callbacks")
+    fit, trainer, rates = lightning_fit(folder, "lightning.pytorch", max_epochs=3)
+
+    class Score(callbacks.Callback):
+        def on_train_batch_end(self, trainer, module, *_):
+            module.log("error", float(abs(len(rates) - best_step)))
+
+    # One name for all steps: only the score tells the files apart.
+    saver = callbacks.ModelCheckpoint(folder, "best", monitor="error", every_n_train_steps=1)
+    trainer.callbacks[-1:] = [Score(), saver]
+    beside(learner, lambda: (wait_for_learner(), fit()))
+    assert torch.load(saver.best_model_path, weights_only=True)["global_step"] == best_step
+    assert f"{saver.best_model_path}. It {verdict}" in capsys.readouterr().err
+
+
 def test_peft_exchanges_the_adapters_only(learner, wait_for_learner):
     peft = pytest.importorskip("peft")
     adapters = peft.LoraConfig(r=2, target_modules=["c_attn"], fan_in_fan_out=True)

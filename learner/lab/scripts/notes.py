@@ -25,6 +25,7 @@ ENDED_EARLY = (
     "some owners' loops ended before the run, so the others trained on without them, and the code"
     " after those loops has run. For equal steps, loop until peer.finished"
 )
+ALL_ENDED = "all owners' loops ended before the run, and the code after those loops has run"
 CUT_SHORT = "the run has the first owner's `steps`, and other owners plan more"
 
 
@@ -36,7 +37,9 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
     first = owners[0].proposal
     if len(owners) > 1 and not first.asked_for_part_at:
         notes.append(SAME_DATA)
-    if any(owner.has_ended for owner in owners):
+    if all(owner.has_ended and owner.steps == owners[0].steps for owner in owners):
+        notes.append(ALL_ENDED)
+    elif any(owner.has_ended for owner in owners):
         notes.append(ENDED_EARLY)
     if any(owner.proposal.steps > max(first.steps, run_steps) for owner in owners):
         notes.append(CUT_SHORT)
