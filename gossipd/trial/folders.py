@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import tempfile
+import time
 from collections import Counter
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -12,6 +14,7 @@ from pathlib import Path
 from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
 from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
+from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_of_tool
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
 PREPARED = "prepared"
@@ -34,6 +37,8 @@ class Mirrors:
         self._run_folder = root
         self.directory = directory.resolve()
         self.script = script.resolve()
+        began_at = time.time() - CLOCK_TICK_S
+        self.originals = Originals(root / ORIGINALS_FOLDER, self.directory, began_at)
         self._prepared = Mirror(root / PREPARED)
         self._prepared_paths: list[Path] | None = None  # None until the first script has attached
 
@@ -55,20 +60,36 @@ class Mirrors:
 
     def share_downloads(self, first: Mirror, *, until: float) -> None:
         """Give all later owners the large files and folders that the first one has created, or each
-        would download its data again. What has changed after the Unix time `until` may depend on
-        that owner's part, and stays its own."""
+        would download its data again. They also get the small ones beside these, such as an index.
+        What has changed after the Unix time `until` may depend on that owner's part, and stays its
+        own."""
         if self._prepared_paths is not None:
             return
         self._prepared_paths = []
-        for entry in list(first.new_entries()):
-            files = files_in(entry)
-            is_common = all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files)
-            if is_common and _size_of(files) > SMALL_BYTES:
-                self._prepared_paths.append(first.original_of(entry))
-                shared = self._prepared.place_of(first.original_of(entry))
-                shared.parent.mkdir(parents=True, exist_ok=True)
+        common = [
+            entry
+            for entry in first.new_entries()
+            if all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files_in(entry))
+        ]
+        large = {entry for entry in common if _size_of(files_in(entry)) > SMALL_BYTES}
+        data_folders = {entry.parent for entry in large}
+        for entry in common:
+            original = first.original_of(entry)
+            # A small new folder in the working directory is for results, and must be new for all.
+            is_for_results = entry.is_dir() and original.parent == self.directory
+            is_beside = entry.parent in data_folders and bool(files_in(entry))
+            if entry not in large and (not is_beside or is_for_results):
+                continue
+            self._prepared_paths.append(original)
+            shared = self._prepared.place_of(original)
+            shared.parent.mkdir(parents=True, exist_ok=True)
+            if entry in large:
                 entry.rename(shared)
                 first.add(shared, entry)
+            elif entry.is_dir():
+                shutil.copytree(entry, shared, symlinks=True)
+            else:  # not moved, because it may be a log that is still open
+                shutil.copy2(entry, shared)
 
     def prune(self, mirror: Mirror) -> None:
         """Keep only what an ended script has written."""
@@ -98,7 +119,8 @@ class ComparisonFiles:
         prepared = Mirror(self._folder / PREPARED)
         for root in self._folder.glob("*-*/owner*"):  # an interrupted run has not been pruned
             Mirror(root).prune(prepared)
-        if written := files_in(self._folder):
+        copies = dict(changed_files(self._folder / ORIGINALS_FOLDER))
+        if written := sorted(set(files_in(self._folder)) - set(copies.values())):
             example = min(
                 written, key=lambda file: not file.is_relative_to(self._folder / "gossipd-1")
             )
@@ -107,8 +129,14 @@ class ComparisonFiles:
                 f" ({data_size(_size_of(written))}) is in {self._folder}, such as"
                 f" {example.relative_to(self._folder)}"
             )
-        else:
+        elif not copies:
             remove_tree(self._folder, ignore_errors=True)
+        if copies:
+            notes.append(
+                f"a script has changed or deleted {_names_of(copies)}, outside its copy of your"
+                f" folder. What {'they' if len(copies) > 1 else 'it'} had before is kept in"
+                f" {os.path.commonpath(list(copies.values()))}"
+            )
         after = self._versions()
         if changed := {path for path, _ in self._before.items() ^ after.items()}:
             notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
@@ -125,7 +153,7 @@ class ComparisonFiles:
             _, subfolders, files = next(os.walk(folder), ("", [], []))
             if "pyvenv.cfg" in files and folder != folders[0]:
                 continue
-            visible = [folder / name for name in sorted(subfolders) if not _is_of_tool(name)]
+            visible = [folder / name for name in sorted(subfolders) if not is_of_tool(name)]
             folders += [path for path in visible if path != self._folder and not _is_loop(path)]
             for file in (folder / name for name in files):
                 with contextlib.suppress(OSError):
@@ -164,12 +192,7 @@ def deleted_files_note(logs: Iterable[Path]) -> str:
 
 
 def _is_in_tool_folder(path: Path) -> bool:
-    return any(map(_is_of_tool, _shortened(path).parent.parts))
-
-
-def _is_of_tool(folder_name: str) -> bool:
-    """Whether a folder is hidden, or a cache."""
-    return folder_name.startswith((".", "__pycache__", "torchinductor_"))
+    return any(map(is_of_tool, _shortened(path).parent.parts))
 
 
 def _is_loop(folder: Path) -> bool:

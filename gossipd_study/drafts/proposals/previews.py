@@ -46,6 +46,7 @@ from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.qualifier_doubts import QualifierDoubt, qualifier_doubts
+from learner.data.tables.qualifiers import NO_UNIT
 from learner.data.tables.source import opened
 from learner.data.tables.stored_matching import outdated
 from learner.job.columns import ALL_COLUMNS, Column, OwnTable, read
@@ -185,7 +186,13 @@ def _doubt_views(
 def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
     columns = named(doubt.qualified)
     rows = counted(doubt.rows, "row")
-    if doubt.unit:
+    kinds = ["number"] if doubt.unit else ["yes/no", "category", "number"]
+    if not doubt.qualified:
+        question = f"Is the unit “{doubt.cell}” ({rows}) the same as “{doubt.unit}”?"
+        kinds = ["yes/no", "category", "left out"]  # of the units themselves; offers no factor
+    elif doubt.cell == NO_UNIT:
+        question = f"{columns} has no unit in {rows}. Is their unit “{doubt.unit}” too?"
+    elif doubt.unit:
         question = (
             f"{columns} has the unit “{doubt.cell}” in {rows}. Is that the same as “{doubt.unit}”?"
         )
@@ -193,6 +200,8 @@ def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
         question = (
             f"In {rows}, the form is incomplete, with no tick. Are its boxes ({columns}) unknown?"
         )
+    if doubt.obstacle:
+        question += f" If not: {doubt.obstacle}."
     return {
         "id": f"{doubt.heading}={doubt.cell}",
         "name": name,
@@ -200,9 +209,9 @@ def _qualifier_view(doubt: QualifierDoubt, name: str) -> View:
         "question": question,
         "cell": doubt.cell,
         "value": doubt.unit or BOXES_UNKNOWN,
-        "kinds": ["number"] if doubt.unit else ["yes/no", "category", "number"],
+        "kinds": kinds,
         "topic": "unit" if doubt.unit else "form",
-        "affects": list(doubt.qualified),
+        "affects": list(doubt.qualified or [doubt.heading]),
     }
 
 

@@ -5,27 +5,31 @@ The answer recodes that cell, and `own_codes.as_meant` applies it. Until then no
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 import numpy
 
 from gossipd.inputs.columns import UNSEEN, folded, is_missing, number, one_line, plain
-from gossipd.inputs.missing_words import is_missing_word
 from gossipd.inputs.units import is_unit, unit_in
 from gossipd.messages import Message
 from gossipd.system import shell
 from learner.data.messages import FlagAnswer
 from learner.data.tables import qualifiers
-from learner.data.tables.files.cells import Cells
+from learner.data.tables.files.cells import Cells, Mask
 from learner.data.tables.files.notation import named
 from learner.data.tables.own_codes import by_column
+from learner.data.tables.qualifiers import NO_UNIT
 from learner.data.tables.suspicions import are_answers, known_sample
 from learner.job.columns import Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
 from learner.schema import toml_value
 
 OTHER_COLUMN = "if the units belong to another column, change their heading to COLUMN_unit"
+NAME_COLUMN = "if the model uses these numbers, change the heading of the units to COLUMN_unit"
+NO_FACTOR = "convert these temperatures in your file, because that needs more than a factor"
+TEMPERATURES = frozenset("CFK")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,27 +39,46 @@ class QualifierDoubt:
     heading: str
     cell: str
     rows: int
-    qualified: tuple[str, ...]  # the headings of the columns that the answer changes
+    # The headings of the columns that the answer changes; empty if no measurement was found.
+    qualified: tuple[str, ...]
     unit: str = ""  # the unit that they should have; '' for a form
     is_by_position: bool = False  # the heading of the units names no measurement
 
     @property
     def finding(self) -> str:
         """What is in doubt. It has no count, so that all parts of a long file say the same."""
+        if not self.qualified:
+            return f"has the units {self.unit} and {self.cell}, but it is unclear of which numbers"
         columns = named(self.qualified)
+        if self.cell == NO_UNIT:
+            return f"{columns} has numbers without a unit, which count as {self.unit}"
         if self.unit:
             return f"{columns} has numbers in the unit {self.cell}, which count as {self.unit}"
         return f"the boxes {columns} count as no also in incomplete forms without any tick"
 
+    @property
+    def obstacle(self) -> str:
+        """What the owner must do in the file, if no factor can convert the numbers; else ''."""
+        if not self.qualified:
+            return NAME_COLUMN
+        scales = {unit.lstrip("°").upper() for unit in (self.cell, self.unit)}
+        return NO_FACTOR if len(scales) == 2 and scales <= TEMPERATURES else ""
+
     def question(self) -> Message:
         """Return the finding with the ways to answer."""
-        if self.unit:
+        change: FlagAnswer | str
+        if self.obstacle:
+            change = self.obstacle
+        elif self.unit:
             change = self._answer("to convert them", multiple_text("FACTOR", self.unit))
         else:
             change = self._answer("if these were not filled in", BOXES_UNKNOWN)
-        keep = self._answer("to keep them", self.cell)
+        if self.cell == NO_UNIT:
+            keep = self._answer("to name their unit", "UNIT")
+        else:
+            keep = self._answer("to keep them", self.cell)
         finding = f"{one_line(self.heading)}: {self.finding}"
-        if self.is_by_position:
+        if self.is_by_position and self.qualified:
             return Message(finding, change, keep, OTHER_COLUMN)
         return Message(finding, change, keep)
 
@@ -91,25 +114,38 @@ def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
 
 
 def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], dict[str, int]]]:
-    """Yield each column of units: its heading, its measurements, and the rows of each unit."""
+    """Yield each column of units: its heading, its measurements, and the rows of each unit.
+
+    Measured rows with a blank unit come last, as NO_UNIT."""
     headings = list(cells)
     for heading, column in cells.items():
         if _has_units(heading, column, headings) and (units := _count_units(column)):
-            measurements = qualifiers.measurements_of(heading, headings)
-            yield heading, [other for other in measurements if _is_measured(cells[other])], units
+            measurements = []
+            is_measured = numpy.zeros(len(column), numpy.bool_)
+            for other in qualifiers.measurements_of(heading, headings):
+                rows = _rows_with_numbers(cells[other])
+                if rows.any() or all(map(is_missing, cells[other].texts)):
+                    measurements.append(other)
+                    is_measured |= rows
+            is_blank = column.rows_with(filter(qualifiers.is_blank, column.counts))
+            if count := int((is_measured & is_blank).sum()):
+                units[NO_UNIT] = count
+            yield heading, measurements, units
 
 
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     if cells.numbers is not None:
         # Codes, as in REDCap's raw export. But alcohol_units is a count, and unit is a ward.
-        is_named = plain(heading).endswith("unit") and plain(heading) != "unit"
+        is_named = re.match(".+unit(?!s)", plain(heading)) is not None
         if not is_named or not qualifiers.named_measurements(heading, headings):
             return False
         return are_answers(numpy.unique(known_sample(cells.numbers)).tolist())
-    if qualifiers.UNIT_HEADING.fullmatch(plain(heading)):
+    if qualifiers.is_unit_heading(heading, headings):
         is_named = bool(qualifiers.named_measurements(heading, headings))
-        # Wards are called A and B, which are units too.
         texts = [text for text in cells.texts if not is_missing(text)]
+        if len(texts) > 1 and TEMPERATURES.issuperset(texts):
+            return True
+        # Wards are called A and B, which are units too.
         units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]
         return bool(units) and (is_named or 2 * len(units) >= len(texts))
     return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
@@ -120,7 +156,7 @@ def _count_units(cells: Cells) -> dict[str, int]:
     spellings: dict[str, str] = {}
     units: dict[str, int] = {}
     for text, rows in sorted(cells.counts.items(), key=lambda pair: -pair[1]):
-        if not is_missing(text) and not is_missing_word(text):
+        if not qualifiers.is_blank(text):
             unit = spellings.setdefault(_unit_key(text), text)
             units[unit] = units.get(unit, 0) + rows
     return units
@@ -130,8 +166,8 @@ def _unit_key(unit: str) -> str:
     return folded(unit).replace("\N{GREEK SMALL LETTER MU}", "u")
 
 
-def _is_measured(cells: Cells) -> bool:
-    return cells.numbers is not None or any(number(text) is not None for text in cells.texts)
+def _rows_with_numbers(cells: Cells) -> Mask:
+    return ~numpy.isnan(cells.converted(number) if cells.numbers is None else cells.numbers)
 
 
 def _unit_doubts(
@@ -141,15 +177,16 @@ def _unit_doubts(
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"
         )
-        if not qualified:
-            continue
-        wanted = max(units, key=units.__getitem__)
-        # With a factor for the whole column, it is enough that the rows agree with each other.
-        if number(wanted) is None and not by_column(own.factors, qualified, own):
-            wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
         is_by_position = not qualifiers.named_measurements(heading, list(cells))
+        # Units matter unless their heading names numbers that the job does not use.
+        if not qualified and measurements and not is_by_position:
+            continue
+        wanted = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
+        # With a factor for the whole column, it is enough that the rows agree with each other.
+        if qualified and number(wanted) is None and not by_column(own.factors, qualified, own):
+            wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
         for unit, rows in units.items():
-            if _unit_key(unit) != _unit_key(wanted):
+            if _unit_key(unit) != _unit_key(wanted) and (qualified or unit != NO_UNIT):
                 yield QualifierDoubt(heading, unit, rows, qualified, wanted, is_by_position)
 
 

@@ -2,8 +2,10 @@
 
 import importlib.util
 import json
+import shutil
 import sys
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -13,7 +15,9 @@ from cli import gossipd
 from gossipd import split
 from gossipd.parts import PART
 from gossipd.trial import mirror
+from gossipd.trial.folders import Mirrors
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
+from gossipd.trial.originals import Originals, changed_files
 from learner.job.reading import job_from_table
 from learner.lab import Script, run_script
 
@@ -120,6 +124,87 @@ def save():
     assert note.startswith(f"a script has deleted {project.parent / 'old'}, outside")
 
 
+ESCAPES = """
+from pathlib import Path
+import os, shutil
+def save():
+    traced = torch.jit.trace(torch.nn.Linear(2, 1), torch.ones(2))
+    traced.save("out/traced.pt")
+    torch.jit.save(torch.jit.script(torch.nn.Linear(2, 1)), "../data/traced.pt")
+    torch.jit.trace(torch.neg, torch.ones(2)).save("out/function.pt")
+    torch.save(model.state_dict(), Path("out/resolved.pt").resolve())
+    beside = Path("../beside").resolve()
+    open(beside / "opened.pt", "r+").close()
+    open(beside / "new.pt", "w").write("new")
+    if gossipd.part()[0] == 0:
+        (beside / "touched.pt").touch()
+        traced.save(beside / "touched.pt")
+        Path("renamed").write_text("new")
+        os.replace("renamed", beside / "replaced.pt")
+        shutil.rmtree(Path("../old").resolve(), ignore_errors=True)
+"""
+
+
+def test_a_file_that_is_changed_past_the_mirror_is_copied_first(
+    project, capsys, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "temporary"))
+    Path("../beside").mkdir()
+    safe = ["out/traced.pt", "out/function.pt", "../data/traced.pt", "../beside/opened.pt"]
+    changed = ["out/resolved.pt", "../beside/touched.pt", "../beside/replaced.pt", "../old/a.pt"]
+    content = b"mine" * SMALL_BYTES
+    for name in safe + changed:
+        Path(name).write_bytes(content)
+    notes = compare(ESCAPES + TRAIN, capsys)["notes"]
+
+    assert [name for name in safe if Path(name).read_bytes() != content] == []
+    (kept,) = Path(tempfile.gettempdir()).glob("gossipd-compare-*/originals")
+    copies = {Mirror(kept).place_of(Path(name).resolve()) for name in changed}
+    assert set(mirror.files_in(kept)) == copies
+    assert {copy.read_bytes() == content for copy in copies} == {True}
+    (note,) = [note for note in notes if str(kept) in note]
+    assert all(Path(name).name in note for name in changed)
+
+
+def test_the_first_copy_of_a_file_wins_and_a_cache_gets_none(tmp_path, monkeypatch):
+    project = tmp_path / ".hidden/project"
+    (project / ".cache").mkdir(parents=True)
+    file = project / "model.pt"
+    for path in (file, project / ".cache/model.pt"):
+        path.write_text("mine")
+    originals = Originals(tmp_path / "originals", project, time.time() + 60)
+    originals.keep(project / ".cache/model.pt")
+
+    def copy_too_late(source, target):
+        Mirror(originals.root).place_of(file).write_text("mine")  # as another process does
+        target.write_text("half")
+
+    monkeypatch.setattr(shutil, "copy2", copy_too_late)
+    originals.keep(file)
+    file.write_text("changed")
+    originals.keep(file)
+    copies = changed_files(originals.root)
+    assert [(path, copy.read_text()) for path, copy in copies] == [(file, "mine")]
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="links need a privilege")
+def test_later_owners_get_the_small_files_beside_a_prepared_large_one(project, tmp_path):
+    Path("data").mkdir()
+    mirrors = Mirrors(tmp_path / "temporary", project, project / "train.py")
+    mirrors.begin_run("alone")
+    first = mirrors.add(0)
+    large = ["data/train.bin", "download"]
+    beside = ["data/meta.json", "data/tokenizer/words", "download.sha256"]
+    own = ["out/log", "results/config"]
+    for name in large + beside + own:
+        file = first.place_of(project / name)
+        file.parent.mkdir(exist_ok=True)
+        file.write_bytes(bytes(2 * SMALL_BYTES if name in large else 1))
+    mirrors.share_downloads(first, until=time.time() + 60)
+    second = mirrors.add(1).place_of(project)
+    assert [name for name in large + beside + own if (second / name).exists()] == large + beside
+
+
 def test_a_split_ignores_the_default_device(monkeypatch):
     monkeypatch.setenv(PART, "1/2")
     labels = [0, 1] * 20
@@ -220,6 +305,7 @@ def evaluate():
         seen.append((peer.is_joint, model.weight.tolist()))
     return {"loss": model.weight.norm()}
 peer = gossipd.attach(model, optimizer, steps=40, evaluate=evaluate)
+peer.report(early=4321, late=1)
 while not peer.finished:
     optimizer.zero_grad()
     model(torch.randn(2)).square().backward()
@@ -227,6 +313,7 @@ while not peer.finished:
     peer.step()
     evaluate()
 torch.save(model.state_dict(), "model.pt")
+peer.report(late=1234, eval_runtime=1)
 json.dump(seen, open(f"seen{gossipd.part()[0]}", "w"))
 """
 
@@ -245,7 +332,9 @@ def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
         )
         == 0
     )
-    assert "several scripts have written model.pt, so" in capsys.readouterr().err
+    out, err = capsys.readouterr()
+    assert "several scripts have written model.pt, so" in err
+    assert (out.count("~4321"), out.count(" 1234"), "runtime" in out) == (2, 2, False)
     north, south = (json.loads(Path(f"seen{part}").read_text()) for part in range(2))
     of_south = [weights for _, weights in south]
     assert [is_joint for is_joint, _ in north] == [weights in of_south for _, weights in north]

@@ -12,6 +12,7 @@ from gossipd_study.drafts.report import OPEN_QUESTIONS
 from gossipd_study.drafts.table_report import compare
 from learner.data.tables.files.reading import read
 from learner.data.tables.matching import fit
+from learner.data.tables.qualifiers import measurements_of
 from learner.job.columns import OwnTable
 
 ROWS = 120
@@ -63,6 +64,21 @@ def test_a_code_is_asked_about_once_and_may_have_exceptions(table):
     assert not found(cohort, missing={"age": [-1], "walks": [-1]}, values={"frost": {"-1": -1}})[1]
 
 
+@pytest.mark.parametrize(
+    ("numbers", "is_asked"), [(range(-2, 6), True), (range(-2, 3), False), (range(-8, 14), False)]
+)
+def test_a_negative_number_beside_a_code_is_asked_about_too(table, numbers, is_asked):
+    cohort = table(age=coded(AGES, -1), kids=numpy.resize(numbers, ROWS))
+    assert ("--missing kids=-2" in str(found(cohort)[1])) == is_asked
+    answered = found(cohort, missing={"age": [-1]}, values={"kids": {"-1": -1}})
+    assert not answered[1]
+
+
+def test_a_count_is_asked_about_a_code_that_remains(table):
+    cohort = table(kids=numpy.resize(range(-2, 6), ROWS))
+    assert "--missing kids=-2" in str(found(cohort, missing={"kids": [-1]})[1])
+
+
 @pytest.mark.parametrize(("code", "other"), [(0, WALKS), (99, AGES + 45), (99, AGES + 30)])
 def test_an_ordinary_value_is_no_code_because_of_another_column(table, code, other):
     assert code in other
@@ -76,6 +92,9 @@ def test_an_ordinary_value_is_no_code_because_of_another_column(table, code, oth
         ("glucose", "glucose_unit", UNITS),
         ("valuenum", "valueuom", UNITS),
         ("LBSTRESN", "LBSTRESU", UNITS),
+        ("glucose_v1", "glucose_unit_v1", UNITS),
+        ("glucose_v1", "glucose_unit_v1", numpy.where(IS_ODD, 2, 1)),
+        ("sugar", "unit_sugar", UNITS),
         ("glucose", "measured in", UNITS),
         ("glucose", "glucose_unit", numpy.where(IS_ODD, 2, 1)),
     ],
@@ -94,6 +113,35 @@ def test_a_second_unit_is_converted_only_after_the_answer(table, value, unit, ce
     fitted = fit(lab, job, OwnTable(values=answer))
     assert questions == fitted.problems == []
     assert (fitted.values[value] == GLUCOSE).all()
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [
+        {"mg/dL": "(no unit)", "18 x mg/dL": "mmol/L"},
+        {"18 x mg/dL": "mmol/L", f"{1 / 18} x mmol/L": "(no unit)"},
+    ],
+)
+def test_measured_rows_without_a_unit_are_asked_about(table, answer):
+    lab = table(glucose=MIXED, glucose_unit=numpy.where(IS_ODD, "mmol/L", ""))
+    job, (question,) = found(lab)
+    assert "glucose_unit:(no unit)=FACTOR x mmol/L" in question
+    assert job["glucose"].unit == ""
+    kept = OwnTable(values={"glucose_unit": {"(no unit)": "(no unit)"}})
+    job, questions = found(lab, values=kept.values)
+    assert questions == fit(lab.copy(), job, kept).problems == []
+
+    job, questions = found(lab, values={"glucose_unit": answer})
+    fitted = fit(lab, job, OwnTable(values={"glucose_unit": answer}))
+    assert questions == fitted.problems == []
+    assert job["glucose"].unit == "mg/dL"
+    assert fitted.values["glucose"] == pytest.approx(GLUCOSE)
+
+
+def test_a_row_without_a_measurement_needs_no_unit(table):
+    lab = table(glucose=numpy.where(IS_ODD, "", GLUCOSE), unit=numpy.where(IS_ODD, "", "mg/dL"))
+    job, questions = found(lab)
+    assert (job["glucose"].unit, questions) == ("mg/dL", [])
 
 
 def test_a_site_with_one_other_unit_is_asked(table):
@@ -148,7 +196,7 @@ def test_the_boxes_of_an_unfilled_form_are_unknown_after_the_answer(
     assert fitted.missing == {box: (IS_ODD & ~is_ticked).sum()}
 
 
-@pytest.mark.parametrize("between", ["flag", "range_high"])
+@pytest.mark.parametrize("between", ["flag", "range_high", "method"])
 def test_a_unit_belongs_to_the_measurement_before_its_annotations(table, between):
     lab = table(glucose=MIXED, **{between: AGES[::-1]}, unit=UNITS)
     job, questions = found(lab)
@@ -160,6 +208,44 @@ def test_a_unit_belongs_to_the_measurement_before_its_annotations(table, between
 def test_a_bare_unit_between_two_measurements_is_given_to_neither(table):
     job, _ = found(table(unit=["mg/dL"] * ROWS, glucose=GLUCOSE))
     assert job["age"].unit == job["glucose"].unit == ""
+
+
+@pytest.mark.parametrize(
+    ("headings", "measurements"),
+    [
+        ("glucose unit result", "glucose"),
+        ("weight unit systolic diastolic", "weight"),
+        ("result weight unit num", "weight"),
+        ("weight systolic diastolic unit", "systolic diastolic"),
+        ("test result flag unit", "result"),
+        ("test unit value", "value"),
+        ("weight_v1 weight_v2 height_v1 weight_unit_v1", "weight_v1"),
+        ("systolic weight unit_systolic", "systolic"),
+    ],
+)
+def test_which_columns_a_unit_belongs_to(headings, measurements):
+    (unit,) = [heading for heading in headings.split() if "unit" in heading]
+    assert measurements_of(unit, headings.split()) == measurements.split()
+
+
+def test_two_scales_of_temperature_are_asked_about_without_a_factor(table):
+    celsius = 36 + WALKS / 2
+    ward = table(
+        body_temperature=numpy.where(IS_ODD, celsius * 1.8 + 32, celsius),
+        temp_unit=numpy.where(IS_ODD, "F", "C"),
+    )
+    question = found(ward)[1][0]
+    assert "body_temperature has numbers in the unit F" in question
+    assert "FACTOR" not in question
+
+
+def test_two_units_without_a_measurement_are_reported(table):
+    lab = table(glucose=MIXED, device=numpy.where(WALKS > 3, "old", "new"), unit=UNITS)
+    job, (question,) = found(lab)
+    assert "mg/dL and mmol/L" in question
+    assert "COLUMN_unit" in question
+    assert "COLUMN_unit" in str(fit(lab.copy(), job).notes)
+    assert not found(lab, values={"unit": {"mmol/L": "mmol/L"}})[1]
 
 
 def test_two_spellings_of_micro_are_one_unit(table):
