@@ -1,10 +1,8 @@
-"""Loads an exported model whose file has only weights and no metadata, as gossipd wrote it up to
-protocol version 12. `gossipd.load` returns a `BareModel` for such a file.
+"""Loads an exported model whose file has only weights, as up to protocol version 12.
 
-Newer files have *facts*: metadata that name the network and describe its inputs. Here the facts are
-guessed. gossipd's built-in networks (linear, mlp, cnn) are recognised by the names and shapes of
-their tensors. The shape of an input is taken from the records that the caller passes, and records
-are prepared as those old releases did.
+`gossipd.load` returns a `BareModel` for such a file, with guessed facts. The built-in networks
+(linear, mlp, cnn) are recognised by the names and shapes of their tensors. The shape of an input is
+taken from the records that the caller passes, and records are prepared as those old releases did.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Converts one row of a table to the numeric inputs of a model. Training and `gossipd.load` use
-this same code, so a model always gets the inputs that it was trained on.
+"""Converts one row of a table to the numeric inputs of a model, in plain Python without numpy.
 
-The job describes each column with a dictionary of settings, such as `kind`, `typical` and `spread`
-(see `learner.job.columns.Column`). The inputs are in the order of the columns' names, whatever
-their order in a file is. The rules by kind of column:
+The job describes each column with a dictionary of settings (see `learner.job.columns.Column`). The
+inputs are in the order of the columns' names, whatever their order in a file is. A column with
+`predict` is an outcome, and gives no input. The rules by kind of column:
 - a number becomes (number − `typical`) / `spread`, limited to ±LIMIT. If the column has
   `log_around`, the number's logarithm is scaled instead;
 - a date becomes its number of days since 1 January 2000, scaled like a number;
@@ -11,8 +10,8 @@ their order in a file is. The rules by kind of column:
   the value's frequency in `shares`. An unlisted value is hashed into one of the column's `buckets`,
   if it has any;
 - a text has one input for each of its `buckets`, which is 1 if a word of the text is hashed into
-  that bucket. If the job has a *base* (a pretrained encoder), the base's features of the text
-  replace the buckets (`with_features`);
+  that bucket. If the job has a base, its features of the text replace the buckets
+  (`with_features`);
 - a picture is the path of a file, and its inputs are the base's features. Texts in the same table
   then keep their buckets;
 - yes is 1 and no is −1. With `shares`, they are 1 and 0, minus the frequency of yes.
@@ -23,12 +22,6 @@ the column has `flag`, one more input follows, which is 1 if the value is missin
 Example: the column "age" has `typical` 60, `spread` 20 and `flag`. The column "ward" has the values
 north and south, with the shares 0.25 and 0.75. The row {"age": 70, "ward": "north"} gives the
 inputs [0.5, 0, 0.75, −0.75]: age, age missing, ward=north and ward=south.
-
-A numeric column's `levels` are its usual numbers, if there are only a few. A column with `predict`
-is the outcome, and gives no input. A *remark* is a text in brackets at the end of a column's name
-that is not a unit, as in "Death (30 days)".
-
-This module is plain Python, without numpy.
 """
 
 from __future__ import annotations
@@ -169,8 +162,7 @@ def one_line(name: str) -> str:
 
 
 def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
-    """Match column names: map each of the `wanted` names to the name in `present` that means the
-    same column.
+    """Map each of the `wanted` names to the name in `present` that means the same column.
 
     Equal names are matched first. Next come names that differ only in capitals and separators, and
     last names that also differ in a part in brackets. An ambiguous name is left out. Different
@@ -268,9 +260,7 @@ def picture_columns(columns: Columns) -> list[str]:
 
 
 def base_columns(columns: Columns) -> list[str]:
-    """The names of the columns that the job's pretrained base reads: the picture columns, or the
-    text columns if there are no pictures.
-    """
+    """The names of the columns that the base reads: the pictures, or else the texts."""
     return picture_columns(columns) or text_columns(columns)
 
 
@@ -290,7 +280,10 @@ def features_in(columns: Columns, inputs: int) -> int:
 
 
 def continuous(columns: Columns) -> list[int]:
-    """The positions of the inputs that are numbers or dates with more than two values."""
+    """The positions of the inputs that are numbers or dates with more than two values.
+
+    A column's `levels` list its usual numbers, if there are only a few.
+    """
     positions = []
     position = 0
     for name in read_columns(columns):

@@ -1,13 +1,14 @@
-"""Size limits that keep a data file or model file from exhausting this machine's memory. The
-readers of several file formats share them. docs/reference/limits.md lists all limits.
+"""Size limits that keep a data file or model file from exhausting this machine's memory.
+
+The readers of several file formats share them. docs/reference/limits.md lists all limits.
 
 Rules kept here:
 - a size is checked before memory is allocated for it;
 - what grows with the amount of data is limited by this machine's memory, not by a fixed number;
 - a small compressed file cannot claim all of that memory: see `unpacked_limit`.
 
-The functions `beyond_…` return the reason for a refusal, or '' if the size is allowed. They do not
-raise, because each caller has its own type of error.
+The functions `beyond_…` return the reason for a refusal instead of raising it, because each caller
+has its own type of error.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Recognises words that stand for a missing value in clinical data, such as "unknown" or "not
-done". This applies to table columns for which the job sets `missing_words = true`.
+"""Recognises words that stand for a missing value in clinical data, such as "not done".
 
-Stored jobs and models rely on these lists, so they never change once they are released.
+This applies to columns for which the job sets `missing_words = true`. Stored jobs and models rely
+on these lists, so they never change once they are released.
 """
 
 from __future__ import annotations

@@ -1,13 +1,8 @@
-"""Defines `Model`, which makes predictions on new data with a model that `gossipctl model export`
-has written. `gossipd.load(FILE)` returns it.
+"""Predicts with a model from `gossipctl model export`: the `Model` that `gossipd.load` returns.
 
 The file is plain safetensors, with the weights under the names of the module's state_dict. Its
-metadata entry `gossipd.inputs` holds the model's *facts* as JSON. They say what the inputs and
-outputs mean, and where the model comes from.
-
-Terms: a *record* is one example, such as a table's row or a picture. An *answer* is the prediction
-for a record, as numbers by name. A *site* is one participant of a study, such as a hospital. The
-*preparation* is the numbered version of the code that converts files to inputs.
+metadata entry `gossipd.inputs` holds the model's facts as JSON. An *answer* is the prediction for a
+record, as numbers by name.
 
 No module that a file names is imported, except for the networks of gossipd and torchvision. Code
 inside a file is never run.
@@ -218,8 +213,7 @@ class Model:
         self, columns: rules.Columns, rows: Sequence[Mapping[str, Any]]
     ) -> tuple[rules.Columns, rules.Features | None]:
         """Return the columns and the function for text features that `row_inputs` needs. Here the
-        function is None, so the words of texts are hashed. A model with a pretrained encoder
-        overrides this.
+        function is None, so the words of texts are hashed. A model with a base overrides this.
         """
         return columns, None
 

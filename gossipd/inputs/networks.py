@@ -1,12 +1,11 @@
-"""Builds the networks that a job can name in `model.name` without any code: linear, mlp, table,
-cnn, convnet, and torchvision's classifiers. Training and `gossipd.load` both use these functions.
+"""Builds the networks that a job can name in `model.name` without any code.
 
-Each function takes the shape of one input, the number of outputs (`classes`), and the job's
-`model.options`. A wrong option raises ValueError, and so does a network too large for this
-machine's memory.
+These are linear, mlp, table, cnn, convnet, and torchvision's classifiers. Each builder takes the
+shape of one input, the number of outputs (`classes`), and the job's `model.options`. A wrong option
+raises ValueError.
 
-Here, *weights* means all parameters of a network, including the biases. Each builder counts them
-before it makes the layers, so that an oversized network is refused before it takes any memory.
+So does a network too large for this machine's memory. Each builder counts the weights, including
+the biases, before it makes the layers, so that such a network takes no memory.
 """
 
 from __future__ import annotations
@@ -94,8 +93,8 @@ def table(
     check_weights(_table_weights(inputs, bent_inputs, hidden, classes))
     # Each of the next two layers keeps its input's features, and appends more. `Bends` appends
     # the piecewise linear features, and `Beside` the hidden units. So the output layer sees
-    # [inputs, piecewise linear features, hidden units], and `first.features` counts the first two
-    # groups.
+    # [inputs, piecewise linear features, hidden units], and `first.features` counts all but the
+    # hidden units.
     first = Bends(inputs, numbers if bends else ())
     layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
     if hidden:
@@ -305,9 +304,7 @@ def of_torchvision(models: Any, name: str) -> Callable[..., nn.Module]:
 
 
 def _counts(option: str, values: Any) -> list[int]:
-    """Check that an option is a list of integers of at least 1, and return it. Raises ValueError
-    with the option's name otherwise.
-    """
+    """Return an option's list of integers, which must be at least 1. Raises ValueError."""
     listed = isinstance(values, (list, tuple))
     if not listed or not all(type(value) is int and value >= 1 for value in values):
         raise ValueError(

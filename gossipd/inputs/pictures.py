@@ -1,20 +1,16 @@
-"""Converts a picture file to the inputs of a model, in the same way for training and for exported
-models.
+"""Converts a picture file to the inputs of a model.
 
-This conversion is called the *preparation*. It has numbered versions, because a model must always
-get the inputs that it was trained on (`gossipd.inputs.preparation`):
+These versions of the preparation change the conversion:
 - version 1 (AS_STORED) takes the pixels as they are stored. Pillow makes every value above 255
   white;
 - version 2 (AS_SEEN) rotates a picture as its EXIF data say. If a picture has more than 8 bits, a
   fixed value stands for white, whatever the file's brightest pixel is;
-- version 3 (BY_RECORD) adds DICOM, HEIC, colour profiles, and a background behind transparent
-  pictures. It refuses files with several pages (`gossipd.inputs.picture_files`);
+- version 3 (BY_RECORD) adds DICOM, HEIC, colour profiles, and the ground. It refuses files with
+  several pages (`gossipd.inputs.picture_files`);
 - version 5 (REDUCED) lets the JPEG decoder leave out the detail that resizing would remove.
-The other versions change nothing in this module.
 
-Several functions take these settings of the job:
-- `white`: the value that stands for white in pictures of more than 8 bits; 0 for the default;
-- `window`: the centre and width of the CT window in Hounsfield units; empty for the file's own.
+Several functions take the job's `white` and `window`. The window is the centre and width of the CT
+values that are shown, in Hounsfield units; it is empty for the file's own.
 """
 
 from __future__ import annotations

@@ -1,11 +1,8 @@
-"""The versions of the preparation of data: how files become the inputs of a model.
+"""The versions of the preparation.
 
 A model is useless with other inputs than it was trained on. So a version never changes once it is
 released, and a new way of reading files gets a new number. A job and an exported model name their
 version. `tests/releases` compares each version with the release that introduced it.
-
-VERSIONS describes each version. In its texts, a *ground* is the background behind a transparent
-picture, a *base* is a pretrained encoder, and *windows* are the pieces of a long text.
 """
 
 from __future__ import annotations
@@ -28,10 +25,12 @@ VERSIONS = {
     SPACED: "as 5, and a table's numbers may have any kind of space between their thousands",
     SUBHEADINGS: "as 6, and further lines of headings below a table's column names are left out",
 }
-TEXT_TOKENS = 8192  # the most tokens that version 4 reads of a text: about 6,000 English words
+# The most tokens that version 4 reads of a text, piece by piece ("in windows"): about 6,000 English
+# words.
+TEXT_TOKENS = 8192
 # For each version, the earliest version that converts a record to the same inputs. There are three
 # exceptions. Version 3 differs for pictures that are transparent or have a colour profile, version
-# 4 for records that a pretrained encoder reads, and version 5 for large JPEG files.
+# 4 for records that a base reads, and version 5 for large JPEG files.
 SAME_INPUTS = {version: min(version, AS_SEEN) for version in VERSIONS}
 NEWEST = max(VERSIONS)
 # The version that is assumed if a job or an exported model names no version. Peers of protocol

@@ -1,9 +1,4 @@
-"""The result of matching a peer's own table to the columns that a job expects. `gossipd data check`
-computes it, and proposes it to the peer's *owner*, the person who is responsible for the data.
-
-The owner's table may use other headings, codes and units than the job. A *matching* is the owner's
-saved translation between the two. A *codebook* is the owner's documentation of the table's columns.
-"""
+"""The matching that `gossipd data check` proposes to an owner, column by column."""
 
 from __future__ import annotations
 
@@ -25,7 +20,7 @@ class Match:
     heading: str = ""
     """The heading of the owner's column; '' if no column was found."""
     own_meaning: str = ""
-    """What the owner's codebook and cells say about that column."""
+    """What the owner's cells and codebook (the table's documentation) say about that column."""
     is_renamed: bool = False
     """True if `heading` is only a proposal. False if it was found by the job's name or by a
     setting.
@@ -48,7 +43,7 @@ class Match:
     """
     spelling_doubts: tuple[Message, ...] = ()
     """Questions about values that may be other spellings of a known value. They are for a terminal;
-    the browser's page shows buttons instead.
+    the page shows buttons instead.
     """
 
 

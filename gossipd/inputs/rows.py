@@ -1,8 +1,7 @@
-"""Converts the records that a program passes to an exported model's `predict` into rows, which are
-dictionaries from column names to cells. A record may be a dictionary, a named tuple, or a Series or
-DataFrame of pandas.
+"""Converts the records that a program passes to an exported model's `predict` into rows.
 
-pandas is not imported: its objects are recognised by their methods.
+A row is a dictionary from column names to cells. pandas is not imported: its objects are recognised
+by their methods.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Adds a last layer to a built-in network that has one intercept (bias) for each *site*. A site is
-a participant of a study, such as a hospital.
+"""Adds a last layer with one intercept (bias) for each site to a built-in network.
 
 Sites differ in how frequent an outcome is. With a single intercept, a model would explain that
 difference by whatever else differs between the sites. Here each site trains its own row of

@@ -1,5 +1,4 @@
-"""The layers of the built-in network `table`, which `gossipd.inputs.networks` assembles for tabular
-data: outputs = linear([features, relu(linear(features))]).
+"""The layers of the built-in network `table`: linear([features, relu(linear(features))]).
 
 The features are the inputs, plus some *bends* for each continuous input (a *number*). A bend is a
 piecewise linear function of the number, as in Gorishniy et al., "On embeddings for numerical
@@ -8,10 +7,10 @@ one interval, and is constant outside it. A *hat* is a triangle: it peaks at one
 from the neighbouring points on. Bends are computed batch by batch, so that a table in memory stays
 as small as its inputs.
 
-The numbers arrive standardized, so their unit is about one standard deviation (a *spread*). Each
-kind of feature is multiplied by a scale. Under a weight penalty, a feature with a larger scale is
-cheaper to use. So the model prefers the number itself, then the coarse ramps, and then the fine
-hats. Exported models depend on the constants below, so these must never change.
+The numbers arrive standardized, so their unit is the column's `spread`, about one standard
+deviation. Each kind of feature is multiplied by a scale. Under a weight penalty, a feature with a
+larger scale is cheaper to use. So the model prefers the number itself, then the coarse ramps, and
+then the fine hats. Exported models depend on the constants below, so these must never change.
 """
 
 from __future__ import annotations
@@ -79,9 +78,7 @@ def _offsets(z: Tensor, count: int) -> Tensor:
 
 
 class Beside(nn.Module):
-    """A hidden layer with a skip connection: it appends the layer's activations to its input, [...,
-    f] → [..., f + units].
-    """
+    """A hidden layer that appends its activations to its input: [..., f] → [..., f + units]."""
 
     def __init__(self, features: int, units: int) -> None:
         super().__init__()

@@ -1,9 +1,9 @@
 """Whether the brackets in a column's name hold a unit: "Weight (kg)", but not "Death (30 days)".
 
 This matters when the columns of different peers' tables are matched by name. A unit may differ
-between peers, who then convert their numbers. Any other text in brackets is a *remark*, which
-distinguishes one column from another. An unknown unit is treated as a remark. The user then has to
-answer a question, but no column is misread.
+between peers, who then convert their numbers, but a remark distinguishes one column from another.
+An unknown unit is treated as a remark. The owner then has to answer a question, but no column is
+misread.
 """
 
 from __future__ import annotations

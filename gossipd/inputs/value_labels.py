@@ -1,5 +1,4 @@
-"""Translates between the coded values of a table's column and their *labels*, the readable names
-that a job gives them, as in `labels = {1 = "male"}`.
+"""Translates between a column's coded values and their labels, as in `labels = {1 = "male"}`.
 
 A user may write a label in place of its value, in a cell or in a command's option. That does not
 work for an ambiguous label, which two values share or which can itself be read as a value. Such a
@@ -21,8 +20,7 @@ def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
     """
     labels = column.get("labels", {})
     kind = column.get("kind", "number")
-    # A label is ambiguous if it equals another label or one of the column's `values`, or if `read`
-    # can parse it as a cell, like the label "2". `read` returns None if it cannot.
+    # A label can be read as a value if it is among `values`, or if `read` parses it, like "2".
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
     read = yes_or_no if kind == "yes/no" else number
     return {

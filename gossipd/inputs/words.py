@@ -1,8 +1,7 @@
-"""Splits a text into words, and hashes each word to one of a fixed number of *buckets* (the hashing
-trick). Each bucket is one input of the model. So peers need no shared vocabulary, which would
-reveal words from their records.
+"""Splits a text into words, and hashes each word to a bucket (the hashing trick).
 
-Trained models depend on these rules, so the rules never change. This module is plain Python.
+So peers need no shared vocabulary, which would reveal words from their records. Trained models
+depend on these rules, so the rules never change. This module is plain Python.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ import re
 import unicodedata
 import zlib
 
-# Scripts without spaces between words: Thai, Lao, Tibetan, Burmese, Khmer, kana, Chinese.
+# Writing systems without spaces between words: Thai, Lao, Tibetan, Burmese, Khmer, kana, Chinese.
 UNSPACED = re.compile(
     "([\u0e00-\u109f\u1780-\u17ff\u3040-\u30ff\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff]+)"
 )
@@ -20,7 +19,7 @@ UNSPACED = re.compile(
 class _Separators(dict[int, int]):
     """A table for `str.translate` that replaces everything except letters, digits and combining
     marks by a space. The `\\w` of regular expressions is not used, because it would cut words of
-    Indian scripts at each vowel sign.
+    Indian languages at each vowel sign.
     """
 
     def __missing__(self, code: int) -> int:
@@ -32,8 +31,8 @@ _SEPARATORS = _Separators()
 
 
 def words(text: str) -> list[str]:
-    """The words of a text in lower case. In a script without spaces, each pair of neighbouring
-    characters is a word."""
+    """The words of a text in lower case. In a writing system without spaces, each pair of
+    neighbouring characters is a word."""
     spaced = unicodedata.normalize("NFKC", text).casefold().translate(_SEPARATORS)
     if spaced.isascii():
         return spaced.split()

@@ -1,11 +1,10 @@
-"""Converts a picture's pixel values to 8-bit sRGB or grey, as a viewer would show them: it applies
-the ICC profile, scales values of more than 8 bits, and puts a transparent picture on a background
-(the *ground*). `gossipd.inputs.pictures` uses this to prepare a model's inputs.
+"""Converts a picture's pixel values to 8-bit sRGB or grey, as a viewer would show them.
 
-The ground is white. It is black if the visible pixels are light, such as white strokes.
+It applies the ICC profile, scales values of more than 8 bits, and puts a transparent picture on a
+ground. The ground is white, or black if the visible pixels are light, such as white strokes.
 
-A *mode* is Pillow's name for a pixel format: "L" is 8-bit grey, "LA" and "RGBA" have an alpha
-channel, and the modes "I…" and "F" are grey with more than 8 bits.
+Of Pillow's modes, "L" is 8-bit grey, "LA" and "RGBA" have an alpha channel, and "I…" and "F" are
+grey with more than 8 bits.
 """
 
 from __future__ import annotations
@@ -34,18 +33,12 @@ LIGHT = 0.8 * 255  # a guess: strokes that are lighter on average are hard to se
 
 @dataclass(frozen=True, slots=True)
 class Colours:
-    """The conversion of one picture's values to 8 bits of sRGB or grey.
+    """The conversion of one picture's values to 8 bits of sRGB or grey."""
 
-    - `white`: the value for white in a picture of more than 8 bits; 0 for the default in WHITE;
-    - `ground`: the grey level of the background, or None if the picture is opaque;
-    - `profile`: the ImageCms transform to sRGB, or None;
-    - `is_negative`: true if the value 0 stands for white.
-    """
-
-    white: float = 0.0
-    ground: int | None = None
-    profile: Any = None
-    is_negative: bool = False
+    white: float = 0.0  # 0 for the default in WHITE
+    ground: int | None = None  # its grey level, or None if the picture is opaque
+    profile: Any = None  # the ImageCms transform to sRGB, or None
+    is_negative: bool = False  # whether the value 0 stands for white
 
     @classmethod
     def of(cls, image: Image, white: float) -> Colours:
@@ -61,7 +54,7 @@ class Colours:
     @property
     def are_as_stored(self) -> bool:
         """Whether the conversion has no ground, profile or inversion. Then it gives the same pixels
-        as version 2 of the input preparation (`gossipd.inputs.preparation`).
+        as version 2 of the preparation.
         """
         return self.ground is None and self.profile is None and not self.is_negative
 

@@ -1,17 +1,14 @@
 """Read a DICOM file of one frame with pydicom, as a viewer shows it (DICOM PS3.3, C.11).
 
-`gossipd.inputs.pictures` calls this to convert medical images to a model's inputs. A *LUT* is a
-lookup table, a *window* is the range of values that is shown from black to white, and *HU* are the
-Hounsfield units of CT. A grey pixel passes through two stages:
+A grey pixel passes through two stages, each with a lookup table (LUT) or a formula:
 
-    stored value -> (modality LUT, or slope and intercept) -> measured value, such as HU
-    measured value -> (VOI LUT, or window) -> brightness from 0 to 1
+    stored value -> (modality LUT, or slope and intercept) -> measured value
+    measured value -> (the file's first VOI LUT, or window) -> brightness from 0 to 1
 
-*VOI* means "values of interest". The *transfer syntax* is a file's encoding and compression.
+A CT's measured values are Hounsfield units (HU). VOI means "values of interest", and a window is
+the range of values that is shown from black to white.
 
 Rules kept here:
-- grey values pass through the modality LUT or the rescale, and then through the file's first VOI
-  LUT or window;
 - if the file has no window, a CT is shown from -1000 to 1000 HU, and 8-bit values stay as they are.
   Other pictures are shown from 0 to the job's `white`, or without that setting from their lowest to
   their highest value;
@@ -173,7 +170,7 @@ def _is_of_another_reader(record: logging.LogRecord) -> bool:
 
 
 def _read(file: Path, *, with_pixels: bool) -> Any:
-    """Parse a file, also one without the standard preamble or without a transfer syntax."""
+    """Parse a file, also one without the standard preamble or a transfer syntax (its encoding)."""
     from pydicom import dcmread, uid
 
     _check_inflated_size(file)
@@ -344,16 +341,11 @@ def _usual_values(data: Any, stored: Values) -> Values:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A lookup table.
+    """A lookup table."""
 
-    - `entries`: the output values;
-    - `first`: the input value that maps to the first entry;
-    - `highest`: the highest output value that the table's bits allow.
-    """
-
-    entries: Values
-    first: int
-    highest: int
+    entries: Values  # the output values
+    first: int  # the input value that maps to the first entry
+    highest: int  # the highest output value that the table's bits allow
 
     def look_up(self, values: Values) -> Values:
         """Map values through the table. Values outside it get its first or last entry."""

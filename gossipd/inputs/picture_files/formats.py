@@ -1,6 +1,7 @@
-"""Detects the format of a picture file, and refuses pictures that cannot be used as a model's
-input: those that are too large, have several pages, or need a decoder that is not installed.
-`gossipd.inputs.pictures` calls these checks before it reads the pixels.
+"""Detects the format of a picture file, and refuses pictures that a model cannot use.
+
+Those are too large, have several pages, or need a decoder that is not installed. The checks come
+before the pixels are read.
 """
 
 from __future__ import annotations
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
 DICOM = "DICOM"
 HEIC = "HEIC"
 AVIF = "AVIF"
-# The suffixes that count as pictures grew with the versions of the input preparation
-# (`gossipd.inputs.preparation`). These are the suffixes of version 1.
+# The suffixes that count as pictures grew with the versions of the preparation. These are the
+# suffixes of version 1.
 FIRST_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".ppm", ".pgm", ".tif", ".tiff", ".webp")
 SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")  # the suffixes of version 2
 DICOM_SUFFIXES = (".dcm", ".dicom", ".ima")
@@ -80,7 +81,7 @@ def format_of(file: Path) -> str:
         head = opened.read(PREAMBLE_BYTES + 4)
     if head[PREAMBLE_BYTES:] == b"DICM":
         return DICOM
-    # HEIC and AVIF begin with a box: its length in 4 bytes, "ftyp", and the format's *brands*.
+    # HEIC and AVIF begin with a box: its length in 4 bytes, "ftyp", and the format's brands.
     if head[4:8] == b"ftyp":
         brands = head[8 : int.from_bytes(head[:4])]
         if b"avif" in brands or b"avis" in brands:
@@ -115,8 +116,8 @@ def check_whole(image: Image, white: float) -> None:
     pixels are read.
 
     That happens with several pages, of which Pillow reads the first. It also happens with 16-bit
-    colour, of which Pillow keeps the upper 8 bits. That is acceptable only if `white`, the value
-    for white, is 65535 or the default 0.
+    colour, of which Pillow keeps the upper 8 bits. That is acceptable only if `white` is 65535 or
+    the default 0.
     """
     if _has_several_pages(image):
         raise PictureRefused(SEVERAL)
