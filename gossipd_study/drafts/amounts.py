@@ -32,7 +32,6 @@ def _is_amount(column: Column, values: Numbers) -> bool:
     """Return whether a column has numbers that come near to zero, but never below it."""
     if column.kind != "number":
         return False
-    # `typical` and `spread` are the rounded mean and standard deviation. UNUSUAL is 5, so a stay of
-    # 6 ± 4 days is near zero, and a temperature of 37 ± 0.5 is not.
+    # UNUSUAL is 5, so a stay of 6 ± 4 days is near zero, and a temperature of 37 ± 0.5 is not.
     is_near_zero = column.typical <= UNUSUAL * column.spread
     return is_near_zero and not (values < 0).any()

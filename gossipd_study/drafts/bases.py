@@ -1,14 +1,10 @@
-"""Choose and pin the base of a drafted job: the pretrained model that reads pictures or texts.
+"""Choose and pin the base of a drafted job, for pictures or texts.
 
 Rules kept here:
 - a base that the owner names is used, or there is no draft;
 - a default base that is not available is no error: the owner reads why, and the job is drafted
   without it;
-- the hub is not asked if the base could not run here.
-
-To *pin* a base is to record the sizes and hashes of its files in the job, so that all owners run
-the same weights. The *hub* is Hugging Face's. A *gated* base has terms that each owner must accept.
-`notify` shows a message to the owner who drafts the job.
+- the Hugging Face Hub is not asked if the base could not run here.
 """
 
 from __future__ import annotations
@@ -114,7 +110,7 @@ def pin_named_base(name: str, kind: str, notify: Notify) -> Base:
         finding = f"{base.name} reads {base.kind}, but the data have {kind}"
         raise LearnerError("model", Message(finding, terminal_only("leave out --base")))
     notify(Message(f"the base is {base}"))
-    if base.gated:
+    if base.gated:  # it has terms that each owner must accept
         notify(Message(f"no peer passes a gated base on. Tell each owner: {base.way_through_gate}"))
     return base
 
@@ -126,7 +122,7 @@ def _pin(name: str, notify: Notify) -> Base:
 def _not_available(error: Exception) -> Message:
     """Explain the failure to get a base.
 
-    The error's own text names shell commands, so the web page gets another wording (`page`)."""
+    The error's own text names shell commands, so the page gets another wording."""
     if libraries.is_installed(LIBRARY):
         advice = (
             "ask your IT department whether this machine reaches huggingface.co, and has disk space"

@@ -1,9 +1,6 @@
 """`gossipd data check`: what a model will see of data, and whether they fit a job.
 
-A `source` is KIND:PATH, such as csv:visits.csv. `own` is the owner's settings for reading the data.
-A job's *base* is the pretrained model that turns pictures or texts into features, and its
-*preparation* is the version of the rules by which files become inputs. An `Account` is the tally of
-the data that the model will not see.
+A `source` is KIND:PATH, such as csv:visits.csv.
 """
 
 from __future__ import annotations
@@ -71,7 +68,7 @@ def refuses_biased_tables(job: Job) -> bool:
 def _describe_samples(
     source: str, job: Job, own: OwnTable, *, known_notes: Collection[Message] = ()
 ) -> Report:
-    """Read the data as training does, and describe the samples. `known_notes` are not repeated."""
+    """Read the data as training does, and describe the records. `known_notes` are not repeated."""
     # These import PyTorch, which takes seconds.
     from learner.data.dataset import load_for_run, privacy_notes
     from learner.data.features.frozen import Unseen
@@ -93,7 +90,6 @@ def _describe_samples(
         names = dataset.class_names or [str(label) for label in range(dataset.classes)]
         shown = [f"{name} ({counts[label]})" for label, name in enumerate(names[:SHOWN_CLASSES])]
         report.add_fact(f"classes: {', '.join(shown)}")
-    # A group, such as one patient's records, is held out as a whole.
     if dataset.grouped_by and dataset.train_groups is not None:
         count = len(numpy.unique(dataset.train_groups.numpy()))
         report.add_findings(
@@ -140,7 +136,6 @@ def _compare_table(path: str, job: Job, own: OwnTable) -> Report:
     read_by_base = base_columns(job.data.columns)
     for name in read_by_base:
         columns[name] = replace(columns[name], buckets=job.base.width)  # an input for each feature
-    # `fit` converts the cells as training does. It empties the table, hence the copy.
     fitted = fit(table.copy(), columns, own)
     if fitted.problems:
         return table_report.compare(table, file_name, columns, own, is_strict=is_strict)

@@ -56,8 +56,7 @@ MOVE_OR_CONFIRM = Remedy(
 
 @dataclass(frozen=True, slots=True)
 class PatientSign:
-    """Why folders seem to be those of patients, and whether that is clear enough to stop a
-    draft."""
+    """Why folders seem to be patients, and whether that is clear enough to stop a draft."""
 
     evidence: str
     is_clear: bool = False

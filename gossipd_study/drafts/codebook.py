@@ -1,11 +1,11 @@
 """Put what a codebook says into a drafted job: descriptions, units, and the labels of codes.
 
-A codebook comes from a file of SPSS, Stata or SAS, or from REDCap's data dictionary. It gives each
-*code* in the cells, such as 2, a *label*, such as "dead". The job gets labels only for the values
-that it lists anyway (`listed_values`), because the label of a rare code or an id may name a person.
+A codebook comes from a file of SPSS, Stata or SAS, or from REDCap's data dictionary. The job gets
+labels only for the values that it lists anyway (`listed_values`), because the label of a rare code
+or an id may name a person.
 
 Values are compared as `folded` text, which ignores case and takes 1.0 for 1. Names are compared as
-`plain` text, which ignores case, punctuation and units. `predict` holds the outcomes' headings.
+`plain` text, which ignores case, punctuation and units.
 """
 
 from __future__ import annotations
@@ -29,8 +29,7 @@ from learner.schema import toml_value
 
 
 def codebook_of(table: Table, own: OwnTable) -> Codebook:
-    """Merge the codebook in the table's file with the owner's data dictionary. Raises
-    LearnerError."""
+    """Merge the codebook in the table's file with the data dictionary. Raises LearnerError."""
     if not own.codebook:
         return table.codebook
     dictionary = read_dictionary(own.codebook)

@@ -1,11 +1,4 @@
-"""One column of a drafted job, with what its founder should know, and its line in job.toml.
-
-The founder is the owner who drafts the job. A heading is a column's name in the owner's table; its
-name in the job may be shorter.
-
-A column's *kind* says how it is read: number, date, yes/no, category, text or picture. The model
-does not read the two UNSEEN kinds: "group" (an id, such as a patient's) and "left out".
-"""
+"""One column of a drafted job, with what its founder should know, and its line in job.toml."""
 
 from __future__ import annotations
 
@@ -47,7 +40,7 @@ class Draft:
     why: Message = NO_MESSAGE
     """Why it is left out, or what else there is to say. It becomes a comment in the job."""
     heading: str = field(default="", compare=False)
-    """Its name in the founder's table."""
+    """Its name in the founder's table. That in the job may be shorter."""
     quotes_cell: bool = False
     """Whether `why` quotes a cell. Then it is for the founder alone, and not for the job."""
     is_retyped: bool = False
@@ -99,7 +92,7 @@ def job_columns(drafts: Mapping[str, Draft]) -> dict[str, Column]:
 def kind_remedy(purpose: str, terminal: str, kind: str) -> Remedy:
     """Return the advice to choose another kind, as in 'to use it, give --column NAME=date'.
 
-    'to use it' is the `purpose`, and the rest is the advice for the `terminal`. The web page says
+    'to use it' is the `purpose`, and the rest is the advice for the `terminal`. The page says
     'to use it, set its kind to “date”' instead, and points to the field "kinds" of its form."""
     return Remedy(
         f"{purpose}, {terminal}", page=f"{purpose}, set its kind to “{kind}”", field="kinds"

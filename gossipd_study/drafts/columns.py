@@ -1,7 +1,7 @@
 """Draft the columns of a job, and try them on the table that they came from.
 
-`drafting` proposes each column from its cells. This module then reads the table as training will
-(`fit`, which trains nothing), and leaves out what the model could not use.
+`drafting` proposes each column from its cells. This module then reads the table as training will,
+and leaves out what the model could not use.
 
 Rules kept here:
 - a draft fits its own table. An input that does not is left out, and its comment says so;
@@ -12,11 +12,6 @@ Rules kept here:
 - identifiers, and in a study free text beside other inputs, are used only if the founder asks;
 - so is a column that gives the outcome away, unless there is no other input;
 - comments quote no cell, because the job's file may be handed to others.
-
-The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
-the table. A *heading* is a column's name in the table; `drafts` are keyed by its name in the job.
-An `Account` is the tally of *losses*: data that the model will not see. `Unclear` is the error that
-asks the founder to correct or decide something.
 """
 
 from __future__ import annotations
@@ -94,11 +89,10 @@ def drafted_columns(
 ) -> dict[str, Draft]:
     """Draft a job's columns, by their names.
 
-    `predict` names the outcomes, and `kind` their kind ('' to infer it). A figure in the job must
-    rest on at least `least` records. For survival data, `time` names the column of times, and
-    `events` the outcome's values that mean the event. `classes` are further classes that other
-    owners may have. `choices` has the kinds that the founder has set for single columns, and
-    `plan` their roles in the statistics, by heading.
+    `predict` names the outcomes, and `kind` their kind ('' to infer it). For survival data, `time`
+    names the column of times, and `events` the outcome's values that mean the event. `classes` are
+    further classes that other owners may have. `choices` has the kinds that the founder has set for
+    single columns, and `plan` their roles in the statistics, by heading.
 
     What the job loses of the table is added to `account`. With `why_no_pictures`, columns of
     pictures are left out for that reason. Raises Unclear or ValueError."""
@@ -401,9 +395,7 @@ def _why_no_input(drafts: Mapping[str, Draft]) -> Message:
 
 
 def _explained_losses(fitted: Fit, drafts: Mapping[str, Draft]) -> Account:
-    """Return the losses that `fit` found, with the draft's reasons for unused and retyped columns.
-
-    A retyped column has another kind than its cells suggest, such as postcodes as a category."""
+    """Return the losses that `fit` found, with the reasons for unused and retyped columns."""
     # These columns are "left out" but not lost: the time to an event is computed from them.
     parts_of_time = set()
     for drafted in drafts.values():

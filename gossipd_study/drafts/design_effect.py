@@ -1,6 +1,4 @@
-"""How many rows of a table with groups are worth one independent row.
-
-A *group* is the rows with one id, such as the visits of a patient.
+"""How many rows of a table with groups of records are worth one independent row.
 
 The L2 penalty falls with the number of rows. But three similar visits of a patient tell little more
 than one, and a network with a third of the penalty learns the patients by heart. So the draft

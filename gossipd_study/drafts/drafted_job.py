@@ -1,12 +1,8 @@
 """Draft a job from an owner's data, short enough to be read and corrected.
 
-A draft has two steps. `from_table` or `from_pictures` looks at the data, and chooses the model and
-the section [data]. This module then writes job.toml, section by section. It writes text and not a
-dictionary, because each setting gets a comment.
-
-The *founder* is the owner who drafts the job. A *base* is a pretrained model whose features the
-trained network reads. A *private* job has differential privacy (--epsilon). In messages, `page` is
-the wording for the web page, and `field` the part of its form to correct.
+First, `from_table` or `from_pictures` looks at the data, and chooses the model and the section
+[data]. This module then writes job.toml, section by section. It writes text and not a dictionary,
+because each setting gets a comment.
 """
 
 from __future__ import annotations
@@ -81,7 +77,7 @@ class DraftedJob:
     text: str
     columns: Mapping[str, Draft]  # of a table
     classes: Sequence[str]  # of a folder of pictures
-    account: Account  # the tally of the data that the model will not see
+    account: Account
     questions: list[Message]  # that the draft has answered in the cautious way
 
 

@@ -2,10 +2,6 @@
 
 A column names files, identifies patients, is an outcome (`outcomes`) or is an input (`kinds`).
 `rare_values` then removes what too few records have, because all members read the job.
-
-The *founder* is the data owner who drafts the job. A *heading* is a column's name in the table, and
-its *kind* is how it is read, such as number or category. A `Draft` is a proposed column with a
-remark for the founder (`why`). A *group* is the rows with one id, such as a patient's visits.
 """
 
 from __future__ import annotations
@@ -45,9 +41,8 @@ def draft(
 ) -> dict[str, Draft]:
     """Draft all columns of a table, by their names in the job.
 
-    `predict` has the outcomes' headings, and `kind` their kind ('' to infer it). `classes` are
-    further classes that other owners may have. A figure in the job must rest on at least `least`
-    records. `chosen` has the kinds that the founder has chosen, by heading.
+    `predict` names the outcomes, and `kind` their kind ('' to infer it). `classes` are further
+    classes that other owners may have. `chosen` has the founder's kinds, by heading.
 
     Raises Unclear if an outcome is missing or cannot be predicted."""
     if unknown := [heading for heading in predict if heading not in table.columns]:

@@ -1,11 +1,8 @@
 """How the owners of a drafted job exchange their models: with whom, how often, in which format.
 
-An owner's *partners* are the peers with which it averages its model, and *wire* is the number
-format in which weights are sent.
-
 The first row that fits counts; `python -m benchmarks.drafts` compares these ways.
 
-| model | owners | partners in a round | wire | rounds |
+| model | owners | partners in a round | format (`wire`) | rounds |
 |---|---|---|---|---|
 | up to LARGE_BYTES | up to MAX_COMPLETE_OWNERS | all | fp32 | 100 |
 | up to LARGE_BYTES | more | six | fp32 | 100 |
@@ -94,7 +91,7 @@ def weights_for_table(network: str, columns: Columns, outputs: int) -> int:
     """Count the weights of a built-in `network` that reads these columns."""
     features = width(columns)
     if network == "table":  # it adds piecewise linear functions (bends) of each measurement
-        measurements = len(continuous(columns))  # numbers and dates with more than two values
+        measurements = len(continuous(columns))
         bends_per_measurement = sum(bends_of(measurements))
         features += measurements * bends_per_measurement
     return count_weights(network, (features,), outputs, {})

@@ -1,8 +1,7 @@
 """Draft the classes and the model of a job from a folder that has a sub-folder for each class.
 
-The model is a head on a *base* (a pretrained model), or else a small convnet. `Contents` lists the
-folder: it yields (is held out, class name, pictures) for each sub-folder. A *group* is pictures
-that are held out together, such as a patient's. `notify` shows a message to the owner.
+The model is a head on a base, or else a small convnet. `Contents` lists the folder: it yields
+(is held out, class name, pictures) for each sub-folder.
 """
 
 from __future__ import annotations
@@ -46,9 +45,9 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
     path = Path(options.path).expanduser()
     contents = folders.contents(path)
     classes = _choose_classes(path, contents, options.classes, notify)
-    account = Account()  # the tally of the data that the model will not see
+    account = Account()
     pictures_report.add_skipped(account, contents, path)
-    # Without patterns for file names, only DICOM headers define groups.
+    # Without patterns for file names, only DICOM headers define groups of records.
     for note in folders.groups_in(contents.files, patterns=()).notes:
         notify(note)
 
@@ -69,8 +68,7 @@ def draft_from_pictures(options: DraftOptions, notify: Notify) -> ModelDraft:
     else:
         network = HEAD_ON_BASE
         input_shape = (base.width,)
-    # Brightness and CT window, taken from the pictures only if they are of `least` patients or
-    # more.
+    # The brightness and the CT window.
     settings += picture_settings.draft_settings(contents.paths, options.least, account)
     return ModelDraft(
         network=network,

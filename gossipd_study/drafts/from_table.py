@@ -1,10 +1,4 @@
-"""Draft the columns and the model of a job from the founder's table.
-
-The *founder* is the data owner who drafts the job, and `own` is the founder's settings for reading
-the table. A *base* is a pretrained model that turns a column of pictures or texts into features. An
-`Account` is the tally of the data that the model will not see. `fit` trains nothing: it converts
-cells to numbers as training does, and empties the table that it is given.
-"""
+"""Draft the columns and the model of a job from the founder's table."""
 
 from __future__ import annotations
 

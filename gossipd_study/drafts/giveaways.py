@@ -7,12 +7,11 @@ them in the job.
 
 Rules kept here:
 - the thresholds are beyond what strong inputs without leakage reach, such as a tumour's size;
-- only one row of each group (patient) counts, because repeated rows would look like a pattern;
+- only one row of each patient counts, because repeated rows would look like a pattern;
 - a time of follow-up need not differ between the outcomes, so it is detected by its heading.
 
 `inputs` is one input column, with a number for each sampled row. `classes` has each row's class
-index (`Places` is an int64 array), and `class_sizes` the number of rows in each class. A *status*
-is an outcome that says whether an event, such as death, has happened.
+index (`Places` is an int64 array), and `class_sizes` the number of rows in each class.
 """
 
 from __future__ import annotations
@@ -137,7 +136,7 @@ def _warnings(
 
 
 def _sample_rows(table: Table, drafts: Mapping[str, Draft]) -> Places:
-    """Draw rows in random order, at most one of each group."""
+    """Draw rows in random order, at most one of each group of records."""
     rows = numpy.random.default_rng(0).choice(len(table), min(len(table), MAX_ROWS), replace=False)
     for drafted in drafts.values():
         if drafted.column.kind == "group":
@@ -323,7 +322,7 @@ def _follow_up_warning(drafted: Draft, inputs: Numbers, outcomes: Mapping[str, C
         return Message("it looks like another time of follow-up")
 
     outcome_heading, outcome = next(iter(outcomes.items()))
-    # Such as alive and dead, and perhaps a third class for a competing event.
+    # A status has two classes, such as alive and dead, and perhaps a third for a competing event.
     may_be_status = len(outcomes) == 1 and 2 <= len(outcome.classes) <= 3
     if not may_be_status:
         return NO_MESSAGE

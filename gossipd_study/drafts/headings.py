@@ -1,6 +1,6 @@
 """Find the columns that a founder names, and choose the names that they get in the job.
 
-A heading is a column's name as the table has it. It may be wrapped over lines, or end in a unit.
+A heading may be wrapped over lines, or end in a unit.
 """
 
 from __future__ import annotations
@@ -27,8 +27,7 @@ def list_headings(table: Table) -> str:
 
 
 def find_heading(table: Table, typed: str) -> str:
-    """Return the heading that the founder means, also if capitals or the unit differ. Raises
-    Unclear."""
+    """Return the heading that is meant, also if capitals or the unit differ. Raises Unclear."""
     wanted = one_line(typed)
     matches = [heading for heading in table.columns if one_line(heading) == wanted]
     if not matches:

@@ -1,7 +1,7 @@
 """Draft the columns of ids that repeat, such as a patient's in the rows of several visits.
 
 Rules kept here:
-- one id names the *groups*, whose rows count as one patient. Further ids are left out;
+- one id names the groups of records. Further ids are left out;
 - the founder's choice goes first, then an id whose heading says so, then one by its values;
 - an id that only seems likely is a question, and no input until that is answered.
 """

@@ -4,7 +4,7 @@ A heading alone is not enough: "phone" may be a yes/no, and "hospital_number" ma
 Large values alone are not enough either. Amounts differ in length, are rounded, or cluster around a
 typical value, whereas identifiers have one length and arbitrary digits.
 
-Only a column's *different* values are judged, so repeated rows, gaps and codes for missing values
+Only a column's different values are judged, so repeated rows, gaps and codes for missing values
 do not matter. Headings are known in English, German, French, Spanish, Italian and Dutch.
 """
 
@@ -69,9 +69,8 @@ MIN_UNIX_S = 6.3e8
 MAX_UNIX_S = 2e9
 
 MAX_ROWS = 2000  # that are looked at; enough for shares
-MAJORITY = (
-    0.8  # of the values; one random number in ten is a digit shorter, and some cells have notes
-)
+# Of the values. One random number in ten is a digit shorter, and some cells have notes.
+MAJORITY = 0.8
 MIN_VALUES = 10  # fewer different values show no pattern
 MIN_DIGITS_IF_NAMED = 5  # sites, visits and years have fewer
 MIN_DIGITS = 6  # under any heading; postcodes and most measurements have fewer

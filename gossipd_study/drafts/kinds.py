@@ -1,15 +1,8 @@
 """Choose the kind of an input from the founder's cells.
 
 The kinds are tried in this order: yes/no, number, date, category, free text. Numbers that turn out
-to be codes, such as diagnoses, become a category. The *founder* is the owner who drafts the job.
-
-`counts` maps each cell text to its number of rows, as in {"yes": 40, "no": 60}; `filled` is the
-same without missing values. A `Draft` is a proposed `Column` with a remark for the founder.
-
-In a `Column`, `flag` adds an input that marks empty cells, and `spread` 0 means that no scale is
-known. `exact` keeps spellings such as 01 and 1 apart (the kind CODES is such a category).
-`missing_words` reads words such as 'unknown' as empty. `buckets` are the inputs into which words
-are hashed.
+to be codes, such as diagnoses, become a category. If it is `exact`, spellings such as 01 and 1 stay
+apart; the founder chooses that as the kind CODES.
 """
 
 from __future__ import annotations
@@ -137,7 +130,7 @@ def _draft_from_cells(heading: str, cells: Cells) -> Draft:
             return draft_number(heading, values, unit_of_cells(heading, {}))
 
     counts = meanings.without_missing(cells.counts)
-    if not counts:
+    if not counts:  # a spread of 0 says that no scale is known
         return Draft(
             Column("number", unit_of_cells(heading, {}), spread=0.0, flag=True), EMPTY_COLUMN
         )

@@ -1,4 +1,4 @@
-"""Detect prose and English in a column, to choose the *base*: the pretrained model that reads it.
+"""Detect prose and English in a column, to choose the base that reads it.
 
 Codes such as "I21.0 E11.9" are no prose: a base knows nothing of them, and hashed words keep them
 apart. Notes in telegram style have few small words of any language, so a text counts as English
@@ -46,7 +46,7 @@ def is_prose(texts: Sequence[str]) -> bool:
 
 def _tokens(text: str) -> list[str]:
     """Split a text at its spaces and drop the punctuation, so that "AB-12/x" stays one token."""
-    if UNSPACED.search(text):  # a script without spaces, such as Chinese
+    if UNSPACED.search(text):  # a writing system without spaces, such as Chinese
         return words(text)
     tokens = ["".join(words(part)) for part in text.split()]
     return [token for token in tokens if token]

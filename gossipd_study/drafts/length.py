@@ -19,11 +19,11 @@ MAX_ROWS_PER_ROUND = MAX_STEPS * USUAL_BATCH
 def length_lines(rows: int, own_rows: int, owners: int, exchange: Exchange) -> str:
     """Write the lines of [training] that say how long the model is trained.
 
-    `rows` counts the rows of all data owners together, or is 0 if unknown. Then `own_rows`, the
+    `rows` counts the rows of all owners together, or is 0 if unknown. Then `own_rows`, the
     size of the table at hand, is used in its place, and the job's steps and batch size are only
     lower bounds: the peers compute the real ones when they meet.
 
-    `exchange` is how the owners exchange models. It sets the rounds and their minimum of steps."""
+    `exchange` sets the rounds and their minimum of steps."""
     owners = max(1, owners)
     training_rows = max(1, round((rows or own_rows) * (1 - Data().holdout)))
     training = Training(passes=PASSES, rounds=exchange.rounds, local_steps=exchange.local_steps)

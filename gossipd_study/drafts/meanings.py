@@ -1,14 +1,11 @@
 """Heuristics that interpret the cells of a clinical table when a job is drafted from it.
 
-They tell codes from amounts, results from missing values, and measurements from categories.
+They tell codes from amounts, results from missing values, and measurements from categories. The
+draft writes each answer into the job, so that all owners read their cells alike.
 
-The draft writes each answer into the job, so that all owners read their cells alike. `counts` maps
-each cell text to its number of rows, as in {"7.1": 3, "haemolysed": 1}.
-
-A missing value is written as a *mark* such as NA or - (`is_missing`), or as a *word* such as
-'unknown' (`is_missing_word`). A *finding* is a real result, such as - for a negative test. `folded`
-text ignores case and takes 1.0 for 1, unless it is `exact`. MOSTLY is a share of 90 %. A column
-with MEASURED (10) different numbers or more counts as a measurement.
+A missing value is written as a *symbol* such as NA or - (`is_missing`), or as a word such as
+'unknown' (`is_missing_word`). A symbol can also be a real result, such as - for a negative test.
+MOSTLY is 90 %. A column with MEASURED (10) different numbers or more is taken to be measured.
 """
 
 from __future__ import annotations
@@ -75,7 +72,7 @@ def without_texts(counts: Mapping[str, int], texts: Collection[str]) -> dict[str
 
 
 def without_missing(counts: Mapping[str, int]) -> dict[str, int]:
-    """Remove the marks of missing values, but keep 'Nil' beside words and '-' beside '+'."""
+    """Remove the symbols of missing values, but keep 'Nil' beside words and '-' beside '+'."""
     marks = {text for text in counts if is_missing(text)}
     values = [text for text in counts if text not in marks]
     findings = set()
@@ -100,7 +97,7 @@ def need_exact_spelling(texts: Collection[str]) -> bool:
 
     Otherwise capitals and zeros are ignored. That suits 1 and 1.0, or M and m, but it would lose:
     - the zeros of codes: 345.1 and 345.10, or 01 and 1;
-    - a finding such as Nil beside numbers: at a site that has only Nil and numbers, Nil would be
+    - a result such as Nil beside numbers: at a site that has only Nil and numbers, Nil would be
       read as an empty cell;
     - the capitals of genotypes: Aa and AA."""
     numerals = [text for text in texts if NUMBER.fullmatch(text)]
@@ -169,8 +166,8 @@ def words_among_numbers(counts: Mapping[str, int]) -> set[str]:
 def need_missing_words(texts: Collection[str]) -> bool:
     """Return whether some texts count as missing only with the column's key `missing_words`.
 
-    That key of a job's column makes training read words such as 'haemolysed' as empty cells.
-    Among numbers, marks and the word 'none' (NONE) are read as empty even without it."""
+    That key makes training read words such as 'haemolysed' as empty cells. Among numbers, symbols
+    and the word 'none' (NONE) are read as empty even without it."""
     return any(text.lower() != NONE and not is_missing(text) for text in texts)
 
 

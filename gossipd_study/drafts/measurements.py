@@ -3,9 +3,6 @@
 The model sees (number - typical) / spread. A column with few different numbers also lists them as
 `levels`, so that another owner's different coding is noticed. With `flag`, the model gets a second
 input that says whether the cell is empty.
-
-`typical` and `spread` are the rounded mean and standard deviation. `counts` maps each cell text to
-its number of rows, as in {"70 kg": 3}. MOSTLY is a share of 90 %.
 """
 
 from __future__ import annotations
@@ -52,7 +49,7 @@ def read_numbers(cells: Cells, column: Column) -> Numbers:
 
 
 def are_mostly_read(values: Numbers, counts: Mapping[str, int]) -> bool:
-    """Return whether nearly all filled cells, which `counts` has by their text, became numbers."""
+    """Return whether nearly all (MOSTLY: 90 %) of the filled cells in `counts` became numbers."""
     return int((~numpy.isnan(values)).sum()) >= MOSTLY * sum(counts.values())
 
 

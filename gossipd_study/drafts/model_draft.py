@@ -1,8 +1,7 @@
 """What the founder's data decide of a job: its model, its optimizer and the section [data].
 
-The *founder* is the data owner who drafts the job. A *base* is a pretrained model, *rate* is the
-learning rate, and *penalty* the L2 penalty. The `Task`, such as classification, suggests a rate and
-a penalty, which are scaled here. A *private* job has differential privacy.
+The `Task`, such as classification, suggests a learning rate and an L2 penalty, which are scaled
+here.
 """
 
 from __future__ import annotations
@@ -50,16 +49,14 @@ class ModelDraft:
 
     network: Network
     base: Base | None
-    """The pretrained model whose features the network reads."""
     task: Task
     weight_count: int
     """About how many weights are trained."""
     data_settings: str
-    """The TOML below the heading [data]."""
+    """The TOML of [data], without that line."""
     class_counts: Sequence[int]
     """The founder's records of each class; one number if no classes are predicted."""
     account: Account
-    """What the job leaves out of the data."""
     classes: Sequence[str] = ()
     """The classes of a folder of pictures."""
 
@@ -73,7 +70,7 @@ class ModelDraft:
     adjustment: Adjustment = field(default_factory=Adjustment)
     """Changes for a table with very many columns, or with several rows for each patient."""
     questions: Sequence[Message] = ()
-    """The open questions about the statistics."""
+    """The open questions about the table's cells, its footer and the statistics."""
     statistics_section: str = ""
     """The TOML of [statistics], or ''."""
 

@@ -1,8 +1,4 @@
-"""What a founder asks of a draft: the flags of `gossipd init`, or the form of the page.
-
-The *founder* is the data owner who drafts the job, and the *page* is gossipd's interface in a
-browser. A *study* is a job whose sites (data owners) are named in advance.
-"""
+"""What a founder asks of a draft: the flags of `gossipd init`, or the form of the page."""
 
 from __future__ import annotations
 
@@ -37,7 +33,7 @@ class DraftOptions:
     owners: int
     """The minimum of owners that must be online for training (`training.min_peers`)."""
     least: int = MIN_RECORDS
-    """For privacy, the minimum of records behind a figure in the job (`share.least_records`)."""
+    """The threshold for small cells, which holds for each figure in the job."""
     rows: int = 0
     """The records of all owners together; 0 if that is not known."""
     time: str = ""
@@ -49,14 +45,14 @@ class DraftOptions:
     choices: Choices = field(default_factory=Choices)
     """The kinds that the founder has chosen for columns, and how a time to an event is read."""
     base: str = NO_BASE
-    """The pretrained model: a name, a folder, DEFAULT_BASE or NO_BASE. It may be downloaded."""
+    """A name, a folder, DEFAULT_BASE or NO_BASE. It may be downloaded."""
     secure_aggregation: bool = False
     sites: Sequence[str] = ()
     """The names of all sites of a study."""
     epsilon: float = 0.0
     """The ε of differential privacy; 0 for none."""
     statistics: bool = False
-    """Whether the study computes Table 1 (the cohort), a regression and survival curves."""
+    """Whether the study computes Table 1, a regression and survival curves."""
     trains: bool = True
     """False for a study with statistics and no model."""
     closed: bool = False

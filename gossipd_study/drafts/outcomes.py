@@ -1,12 +1,8 @@
-"""Draft a column that the model is to predict: a yes/no, an amount (regression), or classes.
+"""Draft an outcome: a yes/no, an amount (regression), or classes.
 
 If the cells allow both an amount and classes, the founder is asked, or gets the likelier one with a
-warning. The *founder* is the data owner who drafts the job, and is asked by raising `Unclear`.
-
-`counts` maps each cell text to its number of rows, as in {"ill": 40, "well": 60}; `filled` is the
-same without words such as 'refused' among numbers. In a `Column`, `missing_words` reads such words
-as empty cells, and `exact` keeps spellings such as 345.1 and 345.10 apart. `as_codes` returns the
-cells in their original spelling.
+warning. An `exact` category keeps spellings such as 345.1 and 345.10 apart, so it is drafted from
+the cells in their original spelling (`as_codes`).
 """
 
 from __future__ import annotations
@@ -184,8 +180,7 @@ def _sorted_classes(heading: str, counts: Mapping[str, int], *, exact: bool) -> 
 
 
 def _may_be_classes(class_count: int, rows: int) -> bool:
-    """Return whether so many different values are few enough, or repeat often enough, for
-    classes."""
+    """Return whether the different values are few enough, or repeat often enough, for classes."""
     return class_count <= FEW_VALUES or class_count <= min(MAX_CLASSES, rows / MIN_ROWS_PER_CLASS)
 
 

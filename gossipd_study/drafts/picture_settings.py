@@ -3,10 +3,8 @@
 All members read the job. So the brightness is rounded, and neither it nor a CT window is taken
 from fewer pictures, or DICOM patients, than the owner allows.
 
-The *founder* is the data owner who drafts the job. *White* is the pixel value that is read as full
-brightness, such as 4095 for 12 bits; 0 leaves that to the file's format. A *survey* measures the
-brightness of a sample of the pictures. An `Account` is the tally of *losses*: data that the model
-will not see.
+*White* is the pixel value that is read as full brightness, such as 4095 for 12 bits; 0 leaves that
+to the file's format. A *survey* measures the brightness of a sample of the pictures.
 """
 
 from __future__ import annotations
@@ -87,7 +85,7 @@ def compare_with_job(
     """Return whether an owner's pictures are enough like the job's to train, and the findings.
 
     A different brightness is only a warning in jobs of earlier releases, or if the owner has
-    confirmed it in the local settings (`own`). `with_way_out` adds how to confirm it."""
+    confirmed it in `own`. `with_way_out` adds how to confirm it."""
     survey = brightness.survey(files, data.image_white, data.image_window)
     _add_losses(account, survey, list(_ct_files_by_window(files)), data.image_window)
     difference = brightness.difference(survey, data.image_brightness)

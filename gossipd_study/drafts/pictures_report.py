@@ -1,10 +1,4 @@
-"""What `gossipd data check` says of a folder of pictures. It decodes each, without PyTorch.
-
-A *group* is pictures that are held out together, such as a patient's. *White* is the pixel value
-that is read as full brightness; WHITE has its default for each grey mode of more than 8 bits. An
-`Account` is the tally of the data that the model will not see. A report's *facts* only describe,
-while its *findings* may ask the owner to act.
-"""
+"""What `gossipd data check` says of a folder of pictures. It decodes each, without PyTorch."""
 
 from __future__ import annotations
 
@@ -45,7 +39,7 @@ class PictureFacts:
 
 
 def describe(path: Path) -> Report:
-    """Read all pictures, and report their formats, classes and groups. Raises LearnerError."""
+    """Read all pictures, and report their formats, classes and patients. Raises LearnerError."""
     contents = folders.contents(path)
     if not contents.paths:
         raise contents.refusal(
@@ -173,7 +167,9 @@ def _describe_patients(report: Report, contents: folders.Contents) -> None:
 
 
 def _describe_unused_bits(report: Report, brightest_by_depth: Mapping[str, float]) -> None:
-    """Report pictures that are dark because they use fewer bits than their format has."""
+    """Report pictures that are dark because they use fewer bits than their format has.
+
+    WHITE has the default value of full brightness for each grey mode of more than 8 bits."""
     for depth, brightest in brightest_by_depth.items():
         if depth == DEEP_COLOUR and brightest <= MAX_OF_12_BITS:
             report.add_fact(

@@ -1,13 +1,10 @@
-"""Apply what the founder asks of a study's statistics (`AnalysisPlan`) to the drafted columns.
+"""Apply a study's analysis plan to the drafted columns.
 
 Rules kept here:
-- the compared column lists all its values (the *arms*), however few records have them. Only their
-  names get into the job, and no share of a rare one;
-- a column that the plan names is an input, or there is no draft;
+- the compared column lists all its arms, however few records have them. Only their names get into
+  the job, and no share of a rare one;
+- a column that the analysis plan names is an input, or there is no draft;
 - statistics do not guess which of two codes is the event.
-
-A *heading* is a column's name in the founder's table; `drafts` are keyed by its name in the job.
-`Unclear` asks the founder to correct or decide something.
 """
 
 from __future__ import annotations

@@ -1,18 +1,15 @@
-"""The settings of a drafted job with differential privacy, and what its author must know.
+"""The settings of a drafted private job, and what its founder must know.
 
 Theory of operation. The model is linear, and each round is one step over all records of each site.
 A private step divides its sum by `training.batch_size`, which is the records of all sites here. So
 the plain mean of the sites' models is a step on the pooled records: each record counts the same, no
 site tells its size, and all sites add the same noise, however small they are.
 
-The *author* is the data owner who drafts the job. *Clip* is DP-SGD's bound on the norm of a
-record's gradient, *rate* the learning rate, and *penalty* the L2 weight decay times the training
-rows. A *base* is a frozen pretrained model whose features the linear model reads.
-
 Rules kept here:
-- clip, rate and penalty follow from ε and from what the job says anyway: its columns, rows and
-  owners. They tell nothing more about the author's records;
-- the author's own outcomes decide only about a warning, which is not written into the job.
+- DP-SGD's clip, the learning rate and the *penalty* (the L2 weight decay times the training rows)
+  follow from ε and from what the job says anyway: its columns, rows and owners. They tell nothing
+  more about the founder's records;
+- the founder's own outcomes decide only about a warning, which is not written into the job.
 
 `python -m benchmarks.private_tables` measures the result.
 """
@@ -54,7 +51,7 @@ GROUP_WARNING = (
     "ε holds for one record, not for a patient or another group ({name}): with n records, a group"
     " has up to n times the ε. To protect groups, keep one record of each"
 )
-# The keys of a column that are computed from the author's records.
+# The keys of a column that are computed from the founder's records.
 COLUMN_FIGURES = ("typical", "spread", "log_around", "levels", "shares", "values", "never_negative")
 PICTURE_FIGURES = ("image_brightness", "image_window", "image_white")  # keys of [data]
 
@@ -67,8 +64,8 @@ class PrivateDraft:
     owners: int
     rows: int  # of all owners together; 0 if that is not known
     data: Mapping[str, Any]  # the job's section [data]
-    base_width: int  # the features of the pretrained base; 0 without one
-    class_counts: Sequence[int]  # the author's records of each class; one number without classes
+    base_width: int  # the features of the base, which is frozen; 0 without one
+    class_counts: Sequence[int]  # the founder's records of each class; one number without classes
 
     def privacy_lines(self) -> str:
         """Write the lines of [privacy]."""
@@ -115,7 +112,7 @@ class PrivateDraft:
         )
 
     def notes(self) -> Iterator[Message]:
-        """Yield the warnings and notes that only the author reads."""
+        """Yield the warnings and notes that only the founder reads."""
         if importlib.util.find_spec("opacus") is None:
             yield Message(
                 f"warning: {not_installed()}",
@@ -153,7 +150,7 @@ class PrivateDraft:
         )
 
     def _not_covered_by_epsilon(self) -> Message:
-        """List what the job itself reveals of the author's records, without any noise."""
+        """List what the job itself reveals of the founder's records, without any noise."""
         if self._columns:
             used_keys = {key for column in self._columns.values() for key in column}
             keys = ["kind", *(key for key in COLUMN_FIGURES if key in used_keys)]
@@ -183,7 +180,7 @@ class PrivateDraft:
 
     @property
     def _all_rows(self) -> int:
-        """The rows of all owners; if unknown, as if each had about as many as the author."""
+        """The rows of all owners; if unknown, as if each had about as many as the founder."""
         return self.rows or _round_to_digits(sum(self.class_counts) * self.owners, 1)
 
     @property

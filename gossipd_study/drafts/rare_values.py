@@ -1,13 +1,8 @@
 """Keep values and figures that rest on few records out of a job.
 
-All members read the job. So each value, share or scale in it must come from the owner's minimum
-of rows or patients. The classes to predict are the exception, because every owner needs them.
-In a study with statistics, so are bands that only continue the scale (`with_rare_bands`).
-
-A column's *scale* is `typical` and `spread`, its rounded mean and standard deviation. `levels`
-lists its numbers if it has only a few, and `shares` says how frequent its values are. A category's
-unlisted values are hashed into extra inputs, its `buckets`. A `Draft` is a proposed column with a
-remark for the owner (`why`), and a `Mask` has a boolean for each row.
+All members read the job. So each value, share or scale in it must meet the owner's threshold for
+small cells. The classes to predict are the exception, because every owner needs them. In a study
+with statistics, so are bands that only continue the listed ones (`with_rare_bands`).
 """
 
 from __future__ import annotations
@@ -40,7 +35,7 @@ SEXES = (("female", "male"), ("Female", "Male"), ("FEMALE", "MALE"))
 
 @dataclass(frozen=True, slots=True)
 class Threshold:
-    """On how many rows a figure must rest; or on how many groups, if the table has patient ids."""
+    """On how many rows a figure must rest; or on how many patients, if the table has their ids."""
 
     minimum: int
     groups: tuple[Digests, Mask] | None  # each row's id, and whether it has one
@@ -152,7 +147,7 @@ def _list_frequent_values(drafted: Draft, cells: Cells, threshold: Threshold) ->
 
 
 def with_rare_bands(drafted: Draft, cells: Cells) -> Draft:
-    """List the rare bands that continue the scale of the listed ones, and ask about other bands.
+    """List the rare bands, such as 80-89, that continue the listed ones, and ask about other bands.
 
     Statistics would otherwise call them (other), and could not merge them with a neighbour."""
     column = drafted.column

@@ -1,8 +1,7 @@
 """Read REDCap's data dictionary, and recognise the columns that REDCap adds to an export.
 
 REDCap is a web application for clinical forms. Its data dictionary has a row for each field of a
-form. It becomes a `Codebook`, which maps a column's heading to an `Entry`: its description, its
-unit, and the labels of its codes, such as {"1": "male"}.
+form, and becomes a codebook.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""The result of checking an owner's data, from which the terminal and the page take their texts.
-
-The *page* is gossipd's interface in a browser. A `Message` has a wording for each of the two.
-"""
+"""The result of checking an owner's data, from which the terminal and the page take their texts."""
 
 from __future__ import annotations
 
@@ -30,10 +27,10 @@ class Report:
     title: str
     fits: bool = True
     body: list[ReportLine] = field(default_factory=list)
-    account: Account | None = None  # the tally of data that the model will not see, if counted
+    account: Account | None = None  # None if the losses were not counted
 
     def add_fact(self, text: str) -> None:
-        """Add a line that only the terminal shows, such as the number of samples."""
+        """Add a line that only the terminal shows, such as the number of records."""
         self.body.append(ReportLine(Message(text), is_finding=False))
 
     def add_findings(self, messages: Iterable[Message]) -> None:

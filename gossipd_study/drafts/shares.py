@@ -1,8 +1,7 @@
 """Notice swapped codes, by comparing how frequent each value is in an owner's table and the job.
 
-A value's *share* is the fraction of rows that have it. A job lists values (`listed_values`) for a
-category, for a yes/no (no, then yes), and for a number with only a few `levels`, such as 1 and 2. A
-`Fit` is the owner's table, converted to numbers as for training.
+A job lists values (`listed_values`) for a category, for a yes/no (no, then yes), and for a number
+with only a few `levels`, such as 1 and 2.
 """
 
 from __future__ import annotations

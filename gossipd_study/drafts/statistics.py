@@ -1,7 +1,6 @@
 """Draft the section [statistics] of a study, with the questions that it leaves open.
 
-*Table 1* describes the cohort, as in a clinical paper. A regression's *terms* are its input
-columns, and it uses only the rows that have all of them. *Arms* are the compared groups.
+A regression's *terms* are its input columns, and it uses only the rows that have all of them.
 
 Rules kept here:
 - where a guess could give a wrong estimate, there is no draft: `Unclear` asks the founder;
@@ -107,7 +106,7 @@ class StatisticsDraft:
         return time_at_risk.entry_question(self._table, self._drafts, time, self._values[time])
 
     def _regression_lines(self) -> list[str]:
-        """Write the regression; with no terms or too many, a template to fill in."""
+        """Write the regression; with no terms or too many, only comments to fill in."""
         if not self._analysis.regressions:
             finding = "no regression, because the outcome has more than two classes"
             remedy = Remedy(

@@ -1,7 +1,4 @@
-"""The section [study] of a drafted job.
-
-A *study* is a job whose sites are named in advance; a *private* one has differential privacy.
-"""
+"""The section [study] of a drafted job."""
 
 from __future__ import annotations
 

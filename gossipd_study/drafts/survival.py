@@ -6,10 +6,6 @@ the censored rows, and `since` the date on which follow-up starts.
 
 Which status is the event is never guessed from numbers other than 0 and 1: R writes 2 for it, and
 other programs 1.
-
-A *heading* is a column's name in the owner's table; its name in the job may be shorter. A `Draft`
-is a proposed column with a remark (`why`). `choices` holds the flags --censored-at, --since,
---no-censoring and --column (`kinds`). `Unclear` asks the owner to correct or decide something.
 """
 
 from __future__ import annotations
@@ -66,8 +62,8 @@ def draft_with_time(
     """Draft all columns, by their names in the job. Raises Unclear.
 
     `time` is the heading of the time, and `predict` has that of the status. `events` are the values
-    of the status that mean the event, and `classes` further values that other owners may have. A
-    figure in the job must rest on at least `least` records."""
+    of the status that mean the event, and `classes` further values that other owners may have.
+    `choices` holds the flags --censored-at, --since, --no-censoring and --column (`kinds`)."""
     time_parts = [heading for heading in (choices.censored_at, choices.since) if heading]
     if len(predict) > 1 or time in predict or not (predict or choices.no_censoring):
         raise Unclear(NEEDS_STATUS)
@@ -242,7 +238,6 @@ def _has_dates(cells: Cells) -> bool:
 
 def _combined_times(table: Table, time: str, status: Draft, choices: Choices) -> Cells:
     """Compute each row's time from its several columns, as training will."""
-    # `fit` converts the status to numbers, and `followed` computes the length of follow-up.
     fitted = fit(table.copy(), {status.heading: status.column}, is_split=False)
     has_event = happened(status.column, fitted.values[status.heading])
     column = Column(censored_at=choices.censored_at, since=choices.since)

@@ -1,9 +1,4 @@
-"""Give a drafted table its base: the pretrained model that reads its pictures or its texts.
-
-The *founder* is the data owner who drafts the job. A `Draft` is a proposed column, with its
-`heading` in the table and a remark (`why`). All members read the job, so a figure in it must rest
-on at least `least` patients. To *pin* a base is to record the hashes of its files in the job.
-"""
+"""Give a drafted table the base that reads its pictures or its texts."""
 
 from __future__ import annotations
 
@@ -42,7 +37,7 @@ class TableInputs:
     """The drafted columns of a table, the data that they omit, and their base if they have one."""
 
     drafts: dict[str, Draft]
-    account: Account  # the tally of the data that the model will not see
+    account: Account
     base: Base | None = None
     base_reads_all: bool = False  # there is no input beside the base's features
     picture_settings: str = ""  # lines of [data]
@@ -75,7 +70,7 @@ def with_picture_base(
     # `draft_settings` knows patients only from DICOM headers, so check the table's ids here.
     min_pictures = options.least
     if _has_few_patients(table, inputs.drafts, options.least):
-        min_pictures = len(files) + 1  # unreachable, so the job gets no statistic of the pictures
+        min_pictures = len(files) + 1  # unreachable, so the job gets no figure of the pictures
     settings = picture_settings.draft_settings(files, min_pictures, inputs.account)
     pictures_report.add_unnamed(inputs.account, files)  # pictures that no row refers to
     base = bases.pin_named_base(options.base or bases.FOR_PICTURES.name, PICTURES, notify)

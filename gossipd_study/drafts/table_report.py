@@ -141,7 +141,7 @@ def compare(
 
     Without `is_strict`, findings that jobs of earlier releases tolerate are only notes (see `fit`).
     `other_losses` counts data that were dropped elsewhere, such as the ends of long texts. They are
-    added to `report.account`, the tally of the data that the model will not see."""
+    added to `report.account`."""
     report = Report(_title(table, file_name))
     report.add_findings(footer_questions(table))
     own_with_matching = with_job_names(own.for_table(table.columns), columns, table.columns)
@@ -212,7 +212,7 @@ def _add_problems(report: Report, problems: Sequence[Problem], own: OwnTable) ->
 
 
 def _add_samples(report: Report, usable: Samples, columns: Mapping[str, Column]) -> None:
-    """Add the numbers of samples and groups, and of events or of the rows in each class."""
+    """Add the numbers of records and of their groups, and of events or of each class's rows."""
     report.add_fact(f"fits the job: {len(usable.x)} samples with {usable.x.shape[1]} inputs")
     records = usable.records
     if records.groups is not None:

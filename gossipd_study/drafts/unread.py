@@ -1,11 +1,8 @@
-"""Count what a pretrained base does not read: the ends of long texts, and the edges of pictures.
+"""Count what a base does not read: the ends of long texts, and the edges of pictures.
 
-A *base* is the model that turns texts or pictures into features. The `account` is the tally of the
-data that training will not see, for their owner.
-
-A job's `preparation` is the version of the rules by which files become inputs. From the version
-WHOLE on, a base gets whole pictures, and a frozen base reads up to TEXT_TOKENS of a text, in
-several windows. Nothing is downloaded here: without the base, the account says what may be lost.
+From the preparation WHOLE on, a base gets whole pictures, and a frozen base reads up to TEXT_TOKENS
+of a text, in several windows. Nothing is downloaded here: without the base, the account says what
+may be lost.
 """
 
 from __future__ import annotations

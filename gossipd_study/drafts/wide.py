@@ -1,14 +1,11 @@
 """The drafted model for a table with about as many measurements as rows, or more.
 
 Any model can separate such rows, and its logits then grow without end. So the model is linear, and
-has a strong penalty. A step changes a row's output in proportion to the number of measurements, so
-the rate falls with it. The constants are round numbers from a coarse grid
+has a strong L2 penalty. A step changes a row's output in proportion to the number of measurements,
+so the learning rate falls with it. The constants are round numbers from a coarse grid
 (docs/measurements/built-in-jobs.md).
 
 Predicted numbers keep the usual draft, which is as good as ridge regression on wide tables.
-
-A *measurement* is an input that is a number or date with more than two values. The *rate* is the
-learning rate, and the *penalty* is L2.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Propose how an owner's table corresponds to a job: its names, values and units.
 
-A *name* is what the job calls a column, and a *heading* is what the owner's table calls it. A
-*namesake* is an owner's column whose heading matches a name. `own` is the owner's settings.
+Start reading at `propose`, below. `previews` and `match_view` make the views of the page.
+
+`column` is the job's column, and `name` is what the job calls it. A *candidate* is a column of the
+owner. It is a *namesake* if its heading matches a name, and *spare* if the job does not read it.
 
 Rules kept here:
 - a proposal changes no data until the owner accepts it;
@@ -74,8 +76,8 @@ def propose(
     found_by_name = matched([name for name in columns if name not in headings], unassigned)
     headings |= found_by_name
 
-    # Look among the spare (unused) columns for those that are absent, or whose namesake means
-    # something else.
+    # Look among the spare columns for those that are absent, or whose namesake means something
+    # else.
     needed = _needed_columns(columns, headings, own)
     taken = {*headings.values(), *_outcome_sources(columns)}
     spare = {

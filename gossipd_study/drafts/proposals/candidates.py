@@ -1,8 +1,7 @@
 """An owner's column as a proposal sees it, and how the best of several candidates is chosen.
 
-A *proposal* suggests which column of an owner's table is which column of the job. The job has no
-cells to compare with, only figures such as `typical` and `spread`: the rounded mean and standard
-deviation, or those of the logarithms if the column has `log_around`.
+The job has no cells to compare with, only figures such as a column's scale. That is the scale of
+the logarithms if the column has `log_around`.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ class Candidate:
 
     @cached_property
     def shares(self) -> dict[str, float]:
-        """The share of each of its values; {} if it has more than MAX_MATCHED_VALUES."""
+        """Each text's share of the filled rows; {} if it has more than MAX_MATCHED_VALUES."""
         if len(numpy.unique(self.numbers)) > MAX_MATCHED_VALUES:
             return {}  # without making texts of all its numbers
         return shares_in(self.cells)

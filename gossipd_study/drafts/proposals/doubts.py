@@ -1,9 +1,7 @@
-"""Questions about a column that only its owner can answer: whether a number or a date is a code,
-and whether two texts mean the same. Left open, both would spoil a study's statistics.
+"""Find a column's doubts: whether a number or date is a code, or two texts mean the same.
 
-A *value* is what the job calls a category's entry, such as "female". A *word* or *text* is what the
-owner's cells have, such as "F". They are compared as `folded` text, which ignores case and takes
-1.0 for 1.
+Only the owner can answer them. Left open, both would spoil a study's statistics. Values and texts
+are compared after `folded`, which ignores case and takes 1.0 for 1.
 """
 
 from __future__ import annotations

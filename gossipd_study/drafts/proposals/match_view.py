@@ -1,14 +1,7 @@
 """How an owner's data fit a job, for the page: `match` in the result of steps.status.
 
-These are the findings of `gossipd data check`, by column and in the page's wording.
-
-The *page* is gossipd's interface in a browser. `own` is the owner's settings for reading the table.
-A `Match` pairs a job's column (by *name*) with the owner's (by *heading*). A *value* is the job's,
-such as "female", and a *word* is the owner's text for it, such as "F".
-
-`fit` converts the table as training does. Its result has each column as numbers (`values`, NaN if
-missing), `problems` that prevent training, `notes` that do not, and an `account`: the tally of the
-data that the model will not see.
+These are the findings of `gossipd data check`, by column and in the page's wording. `problems`
+prevent training, and `notes` do not.
 """
 
 from __future__ import annotations
@@ -143,7 +136,7 @@ def matching_view(source: str, table: Table, job: Job, own: OwnTable, proposal: 
         usable_rows = len(table) - int(numpy.isnan(outcomes).any(axis=0).sum())
         summary = f"{usable_rows:,} of {len(table):,} rows can be used."
 
-    # Pictures or texts that a pretrained model (the base) reads have checks of their own.
+    # Pictures or texts that a base reads have checks of their own.
     if usable_rows and job.base is not None:
         view = check_view(source, job, own, summary)
     else:

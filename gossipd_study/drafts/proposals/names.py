@@ -1,12 +1,8 @@
 """Propose which of an owner's columns is which of the job's, where their names do not match.
 
 Equal meanings of names or descriptions are evidence. Similar names, and then similar cells, give a
-guess, about which the owner is asked.
-
-A *name* is what the job calls a `Column`. A *heading* is what the owner's table calls its column, a
-`Candidate`, whose `entry` comes from the owner's codebook. `shares` maps each cell text to its
-share of the filled rows. `best_pairs` pairs names and headings one to one by their scores, and
-skips a pair that does not beat its rivals by a margin.
+guess, about which the owner is asked. `best_pairs` then pairs names and headings one to one by
+their scores, and skips a pair that does not beat its rivals by a margin.
 """
 
 from __future__ import annotations
@@ -43,11 +39,9 @@ def propose_renamings(
     namesakes: Mapping[str, Candidate],
     spare: Mapping[str, Candidate],
 ) -> dict[str, Renaming]:
-    """Propose headings for the job's columns that are `absent`, or whose namesake means something
-    else.
+    """Propose headings for the columns that are `absent`, or whose namesake means something else.
 
-    `namesakes` are the owner's columns that have a name of the job, by that name. `spare` are those
-    that the job does not read, by heading."""
+    `namesakes` are keyed by the job's name, and `spare` by heading."""
     # Two sites may number their checkboxes differently: illness___1 is COPD in the job, but asthma
     # here. Then only the descriptions tell which is which.
     doubted = {

@@ -3,9 +3,8 @@
 The views become `file` and `draft` in the result of steps.status; `match_view` makes its `match`.
 They quote cells, so they are for the owner alone.
 
-`own` is the owner's settings for reading the data (`OwnTable`). A *matching* is the part of them
-that translates a table into the job's terms: column names, values, and factors between units.
-`merged` extracts that part from each of its arguments; for each column, the last argument wins.
+The matching is among the owner's settings. `merged` extracts it from each of its arguments; for
+each column, the last argument wins.
 """
 
 from __future__ import annotations

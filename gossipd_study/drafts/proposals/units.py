@@ -1,8 +1,7 @@
 """The factor from an owner's unit to the job's. Degrees Fahrenheit need more than a factor.
 
-`column` is the job's column, and `candidate` the owner's. The job describes its numbers by
-`typical` and `spread`, their rounded mean and standard deviation. `other_unit` tests whether
-numbers are so far from these that they probably have another unit.
+`other_unit` tests whether numbers are so far from the job's scale that they probably have another
+unit.
 """
 
 from __future__ import annotations
@@ -37,7 +36,7 @@ NAMED_UNITS = {
     "mmhg torr": ("pa", 133.3224),
     "cmh2o": ("pa", 98.0665),
     "mbar": ("pa", 100),
-    # The base "u" is the enzyme or international unit.
+    # "u" is the enzyme or international unit.
     "iu ie": ("u", 1),
     "μkat ukat": ("u", 60),
     "sec second seconds": ("s", 1),
@@ -48,7 +47,7 @@ NAMED_UNITS = {
     "mo mos month months monate": ("s", 365.25 / 12 * DAY_S),
     "y yr yrs year years jahre ans años": ("s", 365.25 * DAY_S),
 }
-# Each unit's base, and how many of that it is.
+# Each unit's base unit, and how many of that it is.
 UNITS: dict[str, tuple[str, float]] = {
     prefix + base: (base, 10.0**power)
     for prefix, power in PREFIXES.items()

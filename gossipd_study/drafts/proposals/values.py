@@ -2,14 +2,11 @@
 
 Values are paired by their words first, then by equal codes. All others stay values of their own,
 however alike their spellings or shares are. Each text is paired as it would be alone, so a value
-may get several, as with M beside Male.
+may get several, as with M beside Male. A result looks like {"female": "2", "male": "1"}.
 
-A *value* is the job's, and a *text* is what the owner's cells have, as in {"female": "2", "male":
-"1"}. Either may be a numeric *code* that a codebook explains with a *label*. `shares` maps each
-text to its share of the filled rows. `column` is the job's column, and `candidate` the owner's.
-
-Labels have three sources: the job (`column.labels`), the owner's codebook
-(`candidate.entry.labels`), and the data file itself if it is from SPSS or Stata (`Cells.legend`).
+Both a value and a text may be a code. Labels have three sources: the job (`column.labels`), the
+owner's codebook (`candidate.entry.labels`), and the data file itself if it is from SPSS or Stata
+(`Cells.legend`).
 """
 
 from __future__ import annotations
