@@ -1,10 +1,10 @@
-"""What each site tells the others of how its table was read: its recodings, and its doubts.
+"""What each site tells the others of how its table was read: its recodings, and its open doubts.
 
-A *doubt* is a warning of `gossipd data check` in spite of which the owner went on. The person who
-reads the answer sees no site's check, so the answer has them.
+A doubt stays open if the owner goes on in spite of a warning of `gossipd data check`. The person
+who reads the answer sees no site's check, so the answer has them.
 
 Rules kept here:
-- a note has no count, and quotes a cell only if the owner's minimum of patients have it;
+- a note has no count, and quotes a cell only if its patients meet the threshold for small cells;
 - a column's recoded values are quoted all or none, so that a gap does not name the rare one;
 - no doubt is about the frequency of the outcome.
 """
