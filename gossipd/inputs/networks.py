@@ -313,10 +313,10 @@ def _counts(option: str, values: Any) -> list[int]:
     return list(values)
 
 
-def _dropout(share: Any) -> list[nn.Module]:
-    """Return a list with a Dropout layer of the probability `share`, or an empty list for 0. Raises
-    ValueError for an invalid probability.
-    """
-    if type(share) not in (int, float) or not 0 <= share < 1:
-        raise ValueError(f"model.options.dropout must be at least 0 and below 1, not {share!r}")
-    return [nn.Dropout(share)] if share else []
+def _dropout(probability: Any) -> list[nn.Module]:
+    """Return a list with a Dropout layer, or an empty list for 0. Raises ValueError."""
+    if type(probability) not in (int, float) or not 0 <= probability < 1:
+        raise ValueError(
+            f"model.options.dropout must be at least 0 and below 1, not {probability!r}"
+        )
+    return [nn.Dropout(probability)] if probability else []

@@ -57,8 +57,8 @@ def default_for_texts(columns: Mapping[str, Cells]) -> DefaultBase | None:
     prose_samples = []
     for cells in columns.values():
         # The keys of `counts` are the column's different texts.
-        step = len(cells.counts) // SAMPLED_TEXTS + 1
-        texts = list(cells.counts)[::step]
+        stride = len(cells.counts) // SAMPLED_TEXTS + 1
+        texts = list(cells.counts)[::stride]
         if is_prose(texts):
             prose_samples.append(texts)
     if not prose_samples:

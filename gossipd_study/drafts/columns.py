@@ -28,6 +28,7 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy
 from gossipd.system import shell
 from gossipd_study.choices import CHECKBOX, CODES, AnalysisPlan, Choices
 from gossipd_study.drafts.amounts import with_amounts
+from gossipd_study.drafts.analysis_plan import apply_roles, kinds_for
 from gossipd_study.drafts.cell_doubts import with_cell_doubts
 from gossipd_study.drafts.checkboxes import mark_checkboxes, with_answers
 from gossipd_study.drafts.codebook import (
@@ -41,7 +42,6 @@ from gossipd_study.drafts.drafting import draft
 from gossipd_study.drafts.giveaways import without_giveaways
 from gossipd_study.drafts.headings import find_heading, list_headings, with_exact_headings
 from gossipd_study.drafts.personal_columns import leave_out_identifiers, without_free_text
-from gossipd_study.drafts.plan import apply_roles, kinds_for
 from gossipd_study.drafts.rare_values import with_rare_bands
 from gossipd_study.drafts.redcap import bookkeeping_columns
 from gossipd_study.drafts.serial_dates import ask_about_serial_dates

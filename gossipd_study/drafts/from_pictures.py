@@ -157,8 +157,8 @@ def _convnet_settings(contents: Contents) -> str:
     sides = []
     modes = set()
     for _, _, files in contents:
-        step = len(files) // SAMPLED_PER_CLASS + 1
-        for file in files[::step]:
+        stride = len(files) // SAMPLED_PER_CLASS + 1
+        for file in files[::stride]:
             # `gossipd data check` names the damaged files.
             with contextlib.suppress(OSError, PictureDamaged), opened(file) as image:
                 sides.append(min(image.size))

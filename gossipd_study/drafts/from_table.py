@@ -8,7 +8,7 @@ from dataclasses import asdict, replace
 import numpy
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
-from gossipd_study.drafts import plan
+from gossipd_study.drafts import analysis_plan
 from gossipd_study.drafts.cell_doubts import table_questions
 from gossipd_study.drafts.column_draft import as_toml, job_columns
 from gossipd_study.drafts.columns import apply_own_settings, drafted_columns
@@ -50,7 +50,7 @@ def draft_from_table(options: DraftOptions, notify: Notify) -> ModelDraft:
     """Read the table, and choose columns, base and network. Raises LearnerError."""
     table = opened(options.path, options.own)
     try:
-        options = replace(options, plan=plan.with_headings(options.plan, table))
+        options = replace(options, plan=analysis_plan.with_headings(options.plan, table))
         inputs = _choose_inputs(table, options, notify)
         event_line = _event_line(inputs, options)
         statistics, questions = _draft_statistics(table, inputs, options, notify)
@@ -104,7 +104,7 @@ def _event_line(inputs: TableInputs, options: DraftOptions) -> str:
         return ""
     columns = job_columns(inputs.drafts)
     outcomes = {name: column for name, column in columns.items() if column.predict}
-    return plan.event_line(outcomes, options.events)
+    return analysis_plan.event_line(outcomes, options.events)
 
 
 def _draft_statistics(

@@ -264,8 +264,8 @@ def _draft_texts(heading: str, counts: Mapping[str, int], rows: int) -> Draft:
 
 
 def _mean_word_count(texts: Sequence[str]) -> float:
-    step = len(texts) // SAMPLED_CELLS + 1
-    sample = [text for text in texts[::step] if text.lower() != NONE]
+    stride = len(texts) // SAMPLED_CELLS + 1
+    sample = [text for text in texts[::stride] if text.lower() != NONE]
     word_count = 0
     for text in sample:
         # Codes such as 550e8400-e29b-41d4 have many parts, but no words.

@@ -73,14 +73,14 @@ def without_texts(counts: Mapping[str, int], texts: Collection[str]) -> dict[str
 
 def without_missing(counts: Mapping[str, int]) -> dict[str, int]:
     """Remove the symbols of missing values, but keep 'Nil' beside words and '-' beside '+'."""
-    marks = {text for text in counts if is_missing(text)}
-    values = [text for text in counts if text not in marks]
-    findings = set()
+    symbols = {text for text in counts if is_missing(text)}
+    values = [text for text in counts if text not in symbols]
+    results = set()
     if any(number(text) is None for text in values):
-        findings.add("nil")
+        results.add("nil")
     if any(PLUS.fullmatch(text) for text in values):
-        findings.update(NO_FINDING)
-    missing = {mark for mark in marks if mark.lower() not in findings}
+        results.update(NO_FINDING)
+    missing = {symbol for symbol in symbols if symbol.lower() not in results}
     return without_texts(counts, missing)
 
 
@@ -106,8 +106,8 @@ def need_exact_spelling(texts: Collection[str]) -> bool:
         return _would_merge(numerals) or any(map(DOTTED_CODE.fullmatch, texts))
     if numerals:
         real_values = without_missing(dict.fromkeys(texts, 1))
-        has_finding_that_looks_missing = any(map(is_missing, real_values))
-        if has_finding_that_looks_missing:
+        has_result_that_looks_missing = any(map(is_missing, real_values))
+        if has_result_that_looks_missing:
             return True
     genotypes = [text for text in texts if GENOTYPE.fullmatch(text)]
     if len(genotypes) > len(texts) / 2 and _would_merge(genotypes):

@@ -54,20 +54,20 @@ def read_dictionary(path: str) -> Codebook:
 
     names = required_column(FIELD_NAME)
     notes = _find_column(columns, FIELD_NOTE) or [""] * len(names)
-    marks = _find_column(columns, FIELD_IDENTIFIER) or [""] * len(names)
+    identifier_cells = _find_column(columns, FIELD_IDENTIFIER) or [""] * len(names)
     fields = zip(
         names,
         required_column(FIELD_TYPE),
         required_column(FIELD_LABEL),
         required_column(FIELD_CHOICES),
         notes,
-        marks,
+        identifier_cells,
         strict=True,
     )
     entries = {}
-    for name, field_type, description, choices, note, mark in fields:
+    for name, field_type, description, choices, note, identifier_cell in fields:
         # REDCap writes y; an edited dictionary may have yes or x.
-        is_identifier = bool(mark.strip()) and yes_or_no(mark.strip()) != -1
+        is_identifier = bool(identifier_cell.strip()) and yes_or_no(identifier_cell.strip()) != -1
         exported = {}
         labels = _parse_choices(choices)
         if field_type == "checkbox":  # an export has a column for each box

@@ -21,7 +21,7 @@ from gossipd.messages import Message, Remedy
 from gossipd.quantities import counted
 from gossipd.system import shell
 from gossipd_study.choices import NO_COLUMN
-from gossipd_study.drafts import plan, time_at_risk
+from gossipd_study.drafts import analysis_plan, time_at_risk
 from gossipd_study.drafts.column_draft import Draft, job_columns
 from gossipd_study.drafts.headings import with_exact_headings
 from gossipd_study.drafts.meanings import words_of
@@ -66,7 +66,7 @@ class StatisticsDraft:
         self._table = table
         self._drafts = drafts
         self._options = options
-        self._plan = plan.with_job_names(options.plan, drafts)
+        self._plan = analysis_plan.with_job_names(options.plan, drafts)
         self._columns = job_columns(drafts)
         self._analysis = Analysis(Statistics(), self._columns)
         self._values = fit(table.copy(), self._columns, options.own, is_split=False).values
@@ -119,7 +119,7 @@ class StatisticsDraft:
         kind = self._regression_kind()
         if kind == "logistic" and not self._options.events:
             outcome = self._analysis.outcome
-            if question := plan.event_question(outcome, self._columns[outcome]):
+            if question := analysis_plan.event_question(outcome, self._columns[outcome]):
                 self.questions.append(question)
         terms = self._terms()
         if not terms or not self._fit_into_job(terms):
@@ -240,7 +240,7 @@ class StatisticsDraft:
         return ""
 
     def _own_values(self, name: str) -> list[str]:
-        return plan.values_in(self._table.columns[self._drafts[name].heading])
+        return analysis_plan.values_in(self._table.columns[self._drafts[name].heading])
 
     @cached_property
     def _usable_rows(self) -> Mask:
@@ -308,7 +308,7 @@ class StatisticsDraft:
             column = self._columns[name]
             if heading in confirmed or name in self._plan.adjust or not ARM.search(words_of(name)):
                 continue
-            if plan.has_unlisted_values(column) and len(self._own_values(name)) > len(
+            if analysis_plan.has_unlisted_values(column) and len(self._own_values(name)) > len(
                 column.values
             ):
                 remedy = Remedy(
@@ -327,8 +327,10 @@ class StatisticsDraft:
             column = self._columns[name]
             if name in self._plan.references:
                 typed = self._plan.references[name]
-                references[name] = plan.listed_value(name, column, typed, field="reference")
-            elif name == self._plan.compare and (control := plan.control_arm(column)):
+                references[name] = analysis_plan.listed_value(
+                    name, column, typed, field="reference"
+                )
+            elif name == self._plan.compare and (control := analysis_plan.control_arm(column)):
                 references[name] = control
             elif column.values:
                 references[name] = self._most_frequent_value(name)

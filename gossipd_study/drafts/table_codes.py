@@ -103,8 +103,8 @@ def single_and_shared(codes: Codes) -> tuple[Codes, Codes]:
     shared: Codes = {}
     for heading, rows_by_code in codes.items():
         for code, rows in rows_by_code.items():
-            part = shared if column_counts[code] > 1 else single
-            part.setdefault(heading, {})[code] = rows
+            destination = shared if column_counts[code] > 1 else single
+            destination.setdefault(heading, {})[code] = rows
     return single, shared
 
 

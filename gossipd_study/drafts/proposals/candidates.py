@@ -57,8 +57,8 @@ class Candidate:
             return numpy.empty(0)
         known = known_sample(values)
         known = known[~numpy.isin(known, list(missing_codes(known)))]
-        step = len(known) // SAMPLED_ROWS + 1
-        return known[::step]
+        stride = len(known) // SAMPLED_ROWS + 1
+        return known[::stride]
 
     @cached_property
     def shares(self) -> dict[str, float]:

@@ -49,9 +49,9 @@ NAMED_UNITS = {
 }
 # Each unit's base unit, and how many of that it is.
 UNITS: dict[str, tuple[str, float]] = {
-    prefix + base: (base, 10.0**power)
+    prefix + base_unit: (base_unit, 10.0**power)
     for prefix, power in PREFIXES.items()
-    for base in ("g", "l", "m", "mol", "s", "pa", "u", "gy")
+    for base_unit in ("g", "l", "m", "mol", "s", "pa", "u", "gy")
 }
 UNITS |= {word: unit for spellings, unit in NAMED_UNITS.items() for word in spellings.split()}
 # In g/mol, by a pattern for the column's name. Urea and haemoglobin are not listed: they have two
@@ -178,11 +178,11 @@ def _in_base_units(unit: str, molar_mass: float) -> tuple[float, Counter[str]]:
     dimensions = Counter[str]()
     parts = [part.strip() for part in unicodedata.normalize("NFKC", unit).casefold().split("/")]
     for index, part in enumerate(parts):
-        base, size = UNITS.get(part, (part, 1.0))
-        if base == "mol" and molar_mass:
-            base = "g"
+        base_unit, size = UNITS.get(part, (part, 1.0))
+        if base_unit == "mol" and molar_mass:
+            base_unit = "g"
             size *= molar_mass
         power = 1 if index == 0 else -1  # each part after a slash divides
-        dimensions[base] += power
+        dimensions[base_unit] += power
         total_size *= size**power
     return total_size, dimensions
