@@ -1,8 +1,7 @@
 """Defines `Cells`, one column of a table as it was read from a file, and `Contents`, all columns.
 
-A column of numbers is an array. Any other column is dictionary-encoded: it has each distinct text
-once, and for each row the *place* (index) of its text. So a text is interpreted once, however many
-rows have it.
+A column of numbers is an array. Any other column is dictionary-encoded, so a text is interpreted
+once, however many rows have it.
 
 Whether 000071 is a number or an id depends on what the job says about the column. So a column can
 also give its cells exactly as they are `written`. Few columns need that, so their file is read
@@ -149,9 +148,9 @@ class Contents:
     lines: Callable[[Sequence[int]], list[int]] = lambda rows: [row + 1 for row in rows]
     # Descriptions and value labels, by heading.
     codebook: dict[str, Entry] = field(default_factory=dict)
-    # If set, the rows are only a sample of a long file, and this function reads all of it in parts.
+    # If set, the rows are only a sample of a long file, and this function yields all its chunks.
     parts: Callable[[], Iterator[Contents]] | None = None
-    rows_below: int | None = None  # In a part: the number of rows that follow it.
+    rows_below: int | None = None  # In a chunk: the number of rows that follow it.
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
 

@@ -1,6 +1,6 @@
-"""The *codebook* of a table: the description of each column, and the *value labels* that say what
-its codes mean, such as 1 = "female". They come from the owner's files, such as an SPSS file or a
-REDCap dictionary.
+"""The *codebook* of a table: each column's description, and labels such as 1 = "female".
+
+It comes from the owner's files, such as an SPSS file or a REDCap dictionary.
 """
 
 from __future__ import annotations

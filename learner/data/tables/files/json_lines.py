@@ -1,10 +1,7 @@
-"""Read JSON Lines, which has an object in each line, and a JSON list of such objects.
+"""Reads JSON Lines, which has an object in each line, and a JSON list of such objects.
 
 Keys are the names of columns, and a key that a record lacks is an empty cell. Numbers stay numbers,
 and strings stay texts.
-
-`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
-read, with a message for its owner.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Detects how a table writes its numbers and dates, such as with a decimal comma or with the day
-first, and rewrites them in one standard form.
+"""Detects how a table writes numbers and dates, and rewrites them as 1234.5 and 2024-03-21.
 
-Numbers become 1234.5, and dates become 2024-03-21. The *mark* is the decimal point or comma. If a
-text can be read in two ways, this module raises `Unclear` with a question to the owner, and does
-not guess. `Cells` is one column of the table. A message's `page=` wording is for the browser page.
+A table may have decimal commas, for example, or the day first. `mark` is the decimal point or
+comma. If a text can be read in two ways, this module asks the owner (`Unclear`), and does not
+guess.
 """
 
 from __future__ import annotations

@@ -1,8 +1,5 @@
 """Opens the bytes of a table, which may be in a plain file, a compressed file, or a zip archive.
 
-`located` finds the table and returns a `Packed`, through which all readers of tables open it.
-`Unclear` is the error for a file that cannot be read, with a message for its owner.
-
 Rules kept here:
 - the first bytes of a file tell how it is compressed, not its name;
 - nothing is unpacked to the disk, because a sandboxed process has no place to write;
@@ -154,7 +151,7 @@ class Packed:
             yield stack.enter_context(io.BufferedReader(Chunks(self._counted(stream))))
 
     def _counted(self, stream: IO[bytes]) -> Iterator[bytes]:
-        """Yield the stream's chunks. Raises Unclear once their total exceeds the file's limit."""
+        """Yield the stream's bytes. Raises Unclear once their total exceeds the file's limit."""
         count = 0
         with _explain_damage():
             while chunk := stream.read(CHUNK_BYTES // 16):

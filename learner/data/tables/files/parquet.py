@@ -1,16 +1,9 @@
-"""Reads a table from a Parquet file.
+"""Reads a table from a Parquet file, whole or in chunks.
 
-A long file can be read in *parts* of limited length, as `text_parts` does for text files: first an
-evenly spaced sample, and then all parts. Reading a part loads all distinct texts of its row group,
-so a column of ids needs more memory.
+Reading a chunk loads all distinct texts of its row group, so a column of ids needs more memory.
 
-Columns of lists and structures are left out. A duration becomes a number of days, whatever its
-stored unit. `Packed` is the file, which may be compressed. `Unclear` is the error for a file that
-cannot be read, with a message for its owner.
-
-`Contents` is a table as it was read, and `Cells` is one of its columns. A column of texts is stored
-as its distinct texts and, for each row, an index (*place*) into them; pyarrow calls that a
-*dictionary*. A *nested* field has lists or structures, and all other fields are *plain*.
+*Nested* fields, which have lists or structures, are left out; all others are *plain*. A duration
+becomes a number of days, whatever its stored unit.
 """
 
 from __future__ import annotations
@@ -109,14 +102,14 @@ def _sample(packed: Packed) -> Contents | None:
     with opened(packed, is_whole=False) as (file, fields):
         rows = file.metadata.num_rows
         names = [*plain_fields(fields)]
-        # `count` is the number of parts. The sample has every `count`-th row, so it is about as
-        # long as one part.
+        # `count` is the number of chunks. The sample has every `count`-th row, so it is about as
+        # long as one chunk.
         if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
             return None
         if any("binary" in str(kind) for kind in plain_fields(fields).values()):
             return None
-        # The length of a part: rows / count, rounded up to a multiple of `count`. So taking every
-        # `count`-th row of each part gives every `count`-th row of the file.
+        # The length of a chunk: rows / count, rounded up to a multiple of `count`. So taking every
+        # `count`-th row of each chunk gives every `count`-th row of the file.
         length = count * math.ceil(rows / count**2)
         sample = pyarrow.concat_tables(_compact(t[::count]) for t in _tables(file, names, length))
     contents = of_table(sample, fields)
@@ -133,12 +126,12 @@ def _sample(packed: Packed) -> Contents | None:
 
 
 def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
-    """Yield the parts. Each part's columns also list the sample's texts in `shared`, so that all
-    parts are interpreted alike.
+    """Yield the chunks. Each chunk's columns also list the sample's texts in `shared`, so that all
+    chunks are interpreted alike.
     """
 
     def part(begin: int, table: Any) -> Contents:
-        """Convert the part that begins at the row `begin` of the file."""
+        """Convert the chunk that begins at the row `begin` of the file."""
         contents = of_table(_compact(table), fields)
         contents.columns = [
             None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
@@ -178,7 +171,7 @@ def _compact(table: Any) -> Any:
     from pyarrow import DictionaryArray, chunked_array, types
 
     def own(chunk: Any) -> Any:
-        """Give a chunk a dictionary with only the texts that it uses."""
+        """Give a pyarrow array a dictionary with only the texts that it uses."""
         used = chunk.indices.dictionary_encode()
         return DictionaryArray.from_arrays(used.indices, chunk.dictionary.take(used.dictionary))
 

@@ -1,9 +1,8 @@
-"""Reads a folder of Parquet files (its *parts*) as one table, as Spark and pandas' `partition_cols`
-write it. `Unclear` is the error for a file that cannot be read, with a message for its owner.
+"""Reads a folder of Parquet files as one table, as Spark and pandas' `partition_cols` write it.
 
 Rules kept here:
 - a subfolder COLUMN=VALUE gives its rows that column (Hive partitioning);
-- all parts have the same columns, so that unrelated tables in one folder are not joined;
+- all files have the same columns, so that unrelated tables in one folder are not joined;
 - a folder whose files are not exactly the table's rows is refused.
 """
 
@@ -38,7 +37,7 @@ REFUSALS = {
 
 
 def read(folder: Path) -> Contents:
-    """Read all parts, in the order of their paths. Raises Unclear, OSError."""
+    """Read all files, in the order of their paths. Raises Unclear, OSError."""
     import pyarrow
 
     for name, refusal in REFUSALS.items():
@@ -54,7 +53,7 @@ def read(folder: Path) -> Contents:
         )
     tables, nested = _read_parts(folder, paths)
     try:
-        # One part may have integers or no values where another has floats.
+        # One file may have integers or no values where another has floats.
         whole = pyarrow.concat_tables(tables, promote_options="permissive")
     except pyarrow.ArrowException as error:
         raise Unclear(Message(f"its files do not fit together ({error})", ONE_FILE)) from error
@@ -69,7 +68,7 @@ def read(folder: Path) -> Contents:
 
 
 def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
-    """Say which files were joined, and warn of a part that is there twice."""
+    """Say which files were joined, and warn of one that is there twice."""
     entries = sorted({path.relative_to(folder).parts[0] for path in paths})
     notes = [f"one table from {counted(len(paths), 'Parquet file')}: {named(entries, 3)}"]
     # A second call of pandas' `to_parquet` adds files and keeps the old ones. Each folder then has
@@ -86,9 +85,7 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
 
 
 def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
-    """Return a pyarrow table for each part, and the types of the nested columns, which are not
-    read.
-    """
+    """Return a pyarrow table for each file, and the types of the nested columns, left unread."""
     tables: list[Any] = []
     nested: dict[str, Any] = {}
     cell_count = 0

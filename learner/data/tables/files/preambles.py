@@ -1,9 +1,7 @@
-"""Finds a table between the preamble and the footer that an export program has written around it.
-The readers of text files and workbooks both use this module.
+"""Finds a table between the preamble and the footer that an export program has written.
 
-A *preamble* is any number of titles, and of lines with a name and a value. The *header* is the line
-of column names. A `place` is an index into the rows. A line counts as the header of the table below
-it if:
+A preamble is any number of titles, and of lines with a name and a value. A `place` here is an index
+into the rows. A line counts as the header of the table below it if:
 - its cells are not numbers, and do not occur again in their own columns;
 - the rows below it are as wide as it is, and agree in what their columns hold;
 - the lines above it are not such rows.

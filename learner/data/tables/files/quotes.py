@@ -2,15 +2,12 @@
 
 For any CSV reader, a cell that begins with a quotation mark goes on until the next mark. But some
 exports do not quote their cells, and a cell may just happen to begin with such a mark. All rows up
-to the next mark would then vanish into one cell. So a mark counts as *stray*, and is read as plain
-text, if:
+to the next mark would then vanish into one cell. So a mark counts as stray if:
 - no mark closes it; or
 - the closing mark is in the middle of a cell, unless only the quoted reading gives a row of the
   right width; or
 - the lines between the marks look like rows: they have as many cells as the first line, and numbers
   in the same columns.
-
-`Unclear` is the error for a file that cannot be read, with a message for its owner.
 """
 
 from __future__ import annotations

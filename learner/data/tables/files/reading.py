@@ -1,20 +1,14 @@
-"""Reads a data owner's table from any file: text, workbooks, Parquet, JSON, SPSS, Stata and SAS,
-also compressed. It chooses the reader, and turns its raw `Contents` into a `Table`.
+"""Reads an owner's table from text, a workbook, Parquet, JSON, SPSS, Stata or SAS.
 
-`own` has the owner's settings for reading the table. The *preparation* is the version of the
-preprocessing that the job uses. `Unclear` is the error for a file that cannot be read, with a
-message for its owner. A long file can be read in *parts*, to save memory.
-
-`Cells` is one column. It has either `numbers`, or its distinct `texts` with `places`, each row's
-index into these texts. `Contents` may have two `Cells` for a column: `typed` has the cells that the
-file declares to be numbers or dates, and `columns` has the other cells, or None if there are none.
-Only the latter are rewritten in *standard form*, with decimal points and dates as 2024-03-21.
+This module chooses the format's reader, and turns its raw `Contents` into a `Table`. `own` has the
+owner's settings for reading the table.
 
 Rules kept here:
 - the contents of a file tell what it is, not its name;
-- a cell whose file says that it is a number or a date is just that;
-- texts are rewritten as `notation` says; a column that can be read in two ways keeps its question,
-  and the others can be used;
+- a cell whose file says that it is a number or a date (`Contents.typed`) is just that;
+- other cells are rewritten in *standard form*, with decimal points and dates as 2024-03-21
+  (`notation`). A column that can be read in two ways keeps its question, and the others can be
+  used;
 - a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out, with a
   note that names their lines.
@@ -103,7 +97,7 @@ class Table:
     _lines: Callable[[Sequence[int]], list[int]] = field(repr=False)
     folder: Path = Path()  # the folder of the file
     codebook: Codebook = field(default_factory=dict)
-    # If this is only a sample of a long file: yields all parts.
+    # If this is only a sample of a long file: yields all its chunks.
     parts: Callable[[], Iterator[Table]] | None = None
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
@@ -149,12 +143,12 @@ def read(
     PATH#SHEET is one sheet of a workbook, and PATH#FILE is one file of a zip archive.
 
     If `in_parts` is true and the file is a long text or Parquet file, the result is an evenly
-    spaced sample, whose `parts` reads all rows. The sample or a part may then have no rows.
+    spaced sample, whose `parts` yields all chunks. The sample or a chunk may then have no rows.
     """
     own = own or OwnTable()
 
     def table_of(contents: Contents) -> Table:
-        """Convert the whole file, its sample, or one of its parts."""
+        """Convert the whole file, its sample, or one of its chunks."""
         if packed.member:
             contents.notes.insert(0, f"{packed.member} of the archive")
         table = replace(_to_table(contents, own, preparation), folder=packed.path.absolute().parent)
@@ -313,7 +307,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
 
 def _drop_superfluous_rows(table: Table, contents: Contents) -> None:
     """Remove the rows that are no records, in place. Raises Unclear if a whole table has no other
-    rows. A sample or a part of a long file may have none.
+    rows. A sample or a chunk of a long file may have none.
     """
     is_sample = contents.parts is not None
     is_part = contents.rows_below is not None
@@ -412,8 +406,8 @@ def _superfluous_rows(table: Table, has_later_part: bool) -> Mask:
                 )
             )
             is_left_out |= repeated
-    # 3. The last remaining row, if its first cell is a word such as "Total". In a part of a file, a
-    # row counts as last only if a left-out row follows it, or if no further part does.
+    # 3. The last remaining row, if its first cell is a word such as "Total". In a chunk, a row
+    # counts as last only if a left-out row follows it, or if no further chunk does.
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]

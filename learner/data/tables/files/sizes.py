@@ -1,8 +1,6 @@
 """Size limits for tables, so that a small or hostile file cannot exhaust the memory.
 
-The readers check them against a file's metadata, and while the file is unpacked. A long table can
-be read in *parts*, whose size is set here too. `Unclear` is the error for a file that cannot be
-read, with a message for its owner.
+The readers check them against a file's metadata, and while the file is unpacked.
 """
 
 from __future__ import annotations
@@ -23,8 +21,8 @@ CELL_BYTES = 8  # for a number, or the index of a text; training needs more
 PARQUET_CELLS = 100_000_000
 PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
-# The size of one part. A very wide table gets more cells (MIN_PART_ROWS), because each column of a
-# part costs a fixed time.
+# The size of one chunk. A very wide table gets more cells (MIN_PART_ROWS), because each column of a
+# chunk costs a fixed time.
 PART_CELLS = 2_000_000
 MIN_PART_ROWS = 10_000
 MAX_PART_ROWS = 200_000
@@ -33,7 +31,7 @@ UNPACK = "if it is a table, unpack it and name the unpacked file"
 
 
 def part_rows(columns: int) -> int:
-    """The maximum number of rows in one part of a table with so many columns."""
+    """The maximum number of rows in one chunk of a table with so many columns."""
     return min(MAX_PART_ROWS, max(MIN_PART_ROWS, PART_CELLS // columns))
 
 
@@ -72,7 +70,7 @@ def check_parquet_footer(file: IO[bytes]) -> None:
 def check_parquet(metadata: Any, kinds: Sequence[Any], size_bytes: int, *, is_whole: bool) -> None:
     """Check a Parquet file's size from its `metadata` (pyarrow's FileMetaData). `kinds` are the
     types of the columns that are read. `is_whole` is true if all rows must fit into the memory, and
-    not only one part. Raises Unclear.
+    not only one chunk. Raises Unclear.
     """
     check_columns(len(kinds))
     groups = [metadata.row_group(number) for number in range(metadata.num_row_groups)]

@@ -1,19 +1,13 @@
 """Reads tables from the files of the statistics programs SPSS, Stata and SAS.
 
 pyreadstat reads the file in a child process with limited memory (`limited`). The child runs this
-module as a script. `Packed` is the file, which may be compressed. `Unclear` is the error for a file
-that cannot be read, with a message for its owner.
-
-`Contents` is a table as it was read, and `Cells` is one column. A column of texts is stored as its
-distinct texts and, for each row, an index (*place*) into them. The *codebook* has each column's
-description and value labels. `form` is a key of FORMATS, and `shown_as` is a column's display
-format. In a message, `page=` is the wording for the web UI.
+module as a script. `form` is a key of FORMATS, and `shown_as` is a column's display format.
 
 Rules kept here:
 - what a file declares as missing (999, .a) is missing;
 - a number with a date format becomes that date, whichever day its program counts from;
-- numbers keep their *value labels*, such as 1 = "female". SAS has these in another file, which is
-  not read.
+- numbers keep their value labels, such as 1 = "female". SAS has these in another file, which is not
+  read.
 """
 
 from __future__ import annotations

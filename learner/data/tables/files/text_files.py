@@ -1,18 +1,14 @@
 """Reads a table from a text file: .csv, .tsv or .txt, also compressed.
 
-Theory of operation. `text_form` finds the file's *form* (encoding, separator, column types) from
-its beginning. pyarrow then reads all rows with these types. If a later cell does not fit, the file
-is read again with that column as text, and `notation` interprets it. If a cell spans several lines,
-`quotes` checks the whole file for stray quotation marks. If it finds any, pyarrow reads the rows
-again as `quotes` has split them.
+Theory of operation. `text_form` finds the file's form from its beginning. pyarrow then reads all
+rows with these column types. If a later cell does not fit, the file is read again with that column
+as text, and `notation` interprets it. If a cell spans several lines, a *survey* checks the whole
+file for stray quotation marks. If it finds any, pyarrow reads the rows again as `quotes` has split
+them.
 
-No line is dropped silently: each line is a row, is empty, or is named in a note or in the error.
-`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
-read, with a message for its owner.
-
-A *rejected* line has another number of cells than the header, so pyarrow skips it. A *remark* is a
-rejected line that is plainly no row, such as a footer. The *survey* is the check of the whole file
-for stray quotation marks. A *sample* is every k-th row of a file that is too long to keep whole.
+No line is dropped silently: each line is a row, is empty, or is named in a note or in the error. A
+*rejected* line has another width than the header, so pyarrow skips it. A *remark* is a rejected
+line that is plainly no row, such as a footer.
 """
 
 from __future__ import annotations
@@ -220,8 +216,8 @@ def _read_rows(
 
 @contextmanager
 def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) -> Iterator[Any]:
-    """Open pyarrow's reader of record batches. `kinds` maps the index of each wanted column to its
-    type. Raises ArrowInvalid, Unclear, OSError.
+    """Open pyarrow's reader of blocks. `kinds` maps the index of each wanted column to its type.
+    Raises ArrowInvalid, Unclear, OSError.
     """
     import pyarrow
     from pyarrow import csv as arrow
@@ -238,7 +234,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = {names[place]: kind for place, kind in kinds.items()}
-    # With stray quotation marks, pyarrow reads a *mended* stream instead of the file. That stream
+    # With stray quotation marks, pyarrow reads a mended stream instead of the file. That stream
     # has only the data rows, correctly quoted. It is UTF-8 unless the file is Windows text.
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)

@@ -1,13 +1,7 @@
-"""Detects the *form* of a table in a text file, from the file's beginning (the *sample*): the
-encoding, the separator of the cells, the line of the column names, the decimal mark, and which
-columns are numbers. `text_files` then reads the whole file in that form.
+"""Detects the form of a table in a text file, so that `text_files` can read all of it.
 
-`headings` decides where the records begin. `Packed` is the file, which may be compressed. `Unclear`
-is the error for a file that cannot be read, with a message for its owner. A `LossNote` tells the
-owner that a part of the file is left out.
-
-A `Row` has its `cells`, and the numbers (from 1) of its first and last line, `begin` and `end`. Its
-*width* is its number of cells. For example:
+The *sample* here is the file's beginning. It shows the encoding, the separator, the header
+(`headings`), the decimal mark, and which columns are numbers. For example:
 
     Export of ward 3        a title, which is a preamble
     age;weight;sex          the header; the separator is ";", and the width is 3

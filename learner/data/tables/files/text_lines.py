@@ -1,16 +1,7 @@
-"""Goes through the lines of a text file with a table, to find in which line each row is, and where
-quotation marks are stray.
+"""Finds in which line of a text file each row is, and where quotation marks are stray.
 
 pyarrow reads the cells, but does not report line numbers, which messages to the owner need. This
 module is much slower than pyarrow, so it runs only if there is something to report or repair.
-
-A quotation mark is *stray* if it is plain text and not meant to quote a cell, for example if no
-other mark closes it. A `Row` has its `cells`, and the numbers of its first and last line, `begin`
-and `end`. `Form` says how the file is written; its `begin` is the number of lines above the first
-data row.
-
-`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
-read, with a message for its owner.
 """
 
 from __future__ import annotations
@@ -29,7 +20,7 @@ from learner.data.tables.files.packing import CHUNK_BYTES, Chunks, Packed
 from learner.data.tables.files.quotes import Row, rows_in
 from learner.data.tables.files.text_form import MAX_BLOCK_BYTES, WINDOWS, Form
 
-MAX_RAGGED = 1000  # the most rows with a wrong number of cells that are recorded
+MAX_RAGGED = 1000  # the most rows with a wrong number of cells that are listed
 ROWS_AT_ONCE = 1000
 
 
@@ -124,7 +115,7 @@ def of_rows(
 def of_all_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None
 ) -> Iterator[Sequence[int]]:
-    """Like `of_rows`, for all rows, in chunks."""
+    """Like `of_rows`, for all rows, in chunks of any length."""
     if rejected is None:  # rows may span several lines, so the file must be parsed
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return
@@ -157,7 +148,7 @@ def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
     before and after it, so that whole lines can be searched for.
     """
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
-        for _ in range(form.begin):
+        for _ in range(form.begin):  # skip the lines above the first data row
             text.readline(MAX_BLOCK_BYTES)
         first = form.begin + 1
         while chunk := text.read(CHUNK_BYTES) + text.readline(MAX_BLOCK_BYTES):

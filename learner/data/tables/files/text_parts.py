@@ -1,19 +1,13 @@
-"""Reads a long text file with a table in *parts* of equal length, so that memory does not grow with
-the file.
+"""Reads a long text file in chunks of equal length, so that memory does not grow with the file.
 
 The file is read twice. The first reading finds the columns' types and the file's mistakes, and
-keeps an evenly spaced sample of the rows. The second reading yields the parts. Each part's columns
-also list some texts of the sample, which none of the part's rows need to have. So numbers and dates
-are interpreted alike in all parts (`notation`).
+keeps a sample. Its result is a `TextFile`, whose `step` is the distance between the sample's rows,
+and 1 if the file is short. The second reading yields the chunks. Each chunk's columns also list
+some texts of the sample, which none of its rows need to have. So numbers and dates are interpreted
+alike in all chunks (`notation`).
 
 If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
 file may decide about all of them. Such a file is read whole.
-
-A `TextFile` is what the first reading found; its `step` is the distance between the sample's rows,
-and 1 if the file is short. `Contents` is a table as it was read, and `Cells` is one column. `Texts`
-and `Numbers` collect a column from *blocks*, the batches of rows that pyarrow reads. A column's
-*written* cells are its texts before they were converted. `Packed` is the file, which may be
-compressed. `preparation` is the version of the preprocessing.
 """
 
 from __future__ import annotations
@@ -36,7 +30,7 @@ from learner.data.tables.files.text_files import Met, Numbers, TextFile, Texts
 # The two kinds of ambiguous texts: dates such as 01/02/2024, and numbers such as 1,234.
 DAY_OR_MONTH = re.compile(r"((0?[1-9]|1[0-2])[/-]){2}\d{4}")
 THOUSAND_OR_FRACTION = re.compile(r"\D{0,4}[1-9]\d{0,2}[.,]\d{3}\D{0,10}$")
-SHARED_TEXTS = 1000  # the most texts of a sample's column that are listed in all parts
+SHARED_TEXTS = 1000  # the most texts of a sample's column that are listed in all chunks
 SMALLER_BLOCKS = 8  # the second reading begins with blocks that are this many times smaller
 
 
@@ -62,22 +56,22 @@ def are_ambiguous(columns: Iterable[Sequence[str]], decimal: str) -> bool:
 
 
 def few_of(texts: Sequence[str]) -> Sequence[str]:
-    """Choose the texts of a sample's column that all parts will list."""
+    """Choose the texts of a sample's column that all chunks will list."""
     return texts[:: len(texts) // SHARED_TEXTS + 1]
 
 
 def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
-    """Yield the parts. A part's `written` cells are available until the next part is read. Raises
-    LearnerError."""
+    """Yield the chunks. A chunk's texts as they are in the file (`written`) are available until the
+    next chunk is read. Raises LearnerError."""
     types = file.form.types
     count = math.ceil(file.rows / sizes.part_rows(len(types)))
-    # Part k has the rows from ends[k] up to ends[k + 1]. `lines` yields each row's line number in
+    # Chunk k has the rows from ends[k] up to ends[k + 1]. `lines` yields each row's line number in
     # the file, for messages.
     ends = [file.rows * number // count for number in range(count + 1)]
     lines = chain.from_iterable(text_lines.of_all_rows(file.packed, file.form, file.rejected))
 
     def written(begin: int, end: int, place: int) -> Cells:
-        """Read the column with the index `place` again as texts, for the rows of one part."""
+        """Read the column with the index `place` again as texts, for the rows of one chunk."""
         # `Met` collects what a reading meets, such as rejected lines. The first reading has
         # reported all that, so here and below it is a new one that is not looked at.
         column = Texts(end - begin, str.strip, Met())
@@ -86,7 +80,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         return column.cells()
 
     def part(begin: int, end: int) -> Contents:
-        """Read the rows from `begin` up to `end` as one part."""
+        """Read the rows from `begin` up to `end` as one chunk."""
         length = end - begin
         columns = [Texts(length, tidy, Met()) if t == "text" else Numbers(length) for t in types]
         for block, rows in typed.between(begin, end):
@@ -105,7 +99,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         return contents
 
     # Two readers go through the file. `typed` converts the cells. `as_written` reads them as texts,
-    # and opens the file only if some part's written cells are requested.
+    # and opens the file only if some chunk's written cells are requested.
     with (
         closing(_Blocks(file, types)) as typed,
         closing(_Blocks(file, ["string"] * len(types))) as as_written,

@@ -1,12 +1,9 @@
-"""Reads the rows of a sheet in an Excel or OpenDocument workbook, in a child process with limited
-memory (`limited`).
+"""Reads the rows of a sheet in an Excel or OpenDocument workbook.
 
+A child process with limited memory (`limited`) runs this module as a script, and needs no numpy.
 The limit is needed because the library, calamine, fills the whole rectangle up to a sheet's last
 cell, and copies a shared text for each cell that uses it. That is so in all four formats that it
 reads.
-
-The child runs this module as a script, and needs no numpy. `Packed` is the file, which may be
-compressed.
 """
 
 from __future__ import annotations
