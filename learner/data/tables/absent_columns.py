@@ -1,9 +1,6 @@
-"""Handles columns that the job lists but a data owner's table lacks: train without them, or tell
-the owner how to match them to columns with other names.
+"""Handles columns that the job lists but an owner's table lacks.
 
-`pairs` maps each of the job's columns to the heading that was found for it in the table. `fitted`
-collects the converted columns, problems and notes (`table_fit.Fit`). A message's `page=` wording is
-for the browser page.
+The peer trains without them, or the owner is told how to match them to other headings.
 """
 
 from __future__ import annotations

@@ -1,12 +1,8 @@
-"""Reads *checkboxes* in a data owner's table: columns whose cells are either ticked or empty, as in
-CDISC files and hand-made sheets.
+"""Reads *checkboxes*: columns whose cells are ticked or empty, as in CDISC and hand-made sheets.
 
 An empty cell means "no" only if the job says so, with the column's key `checkbox`. If a table
 writes "no" in some cells of such a column, its empty cells must have another reason, and stay
 missing values.
-
-`Cells` holds one column. Its `written` has the texts as they stand in the file, and its `counts`
-the number of rows with each text, where '' is an empty cell.
 """
 
 from __future__ import annotations

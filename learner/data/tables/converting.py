@@ -1,20 +1,9 @@
-"""Converts one column of a data owner's table to the *kind* that the job gives it (number, date,
-yes/no, category or text), and reports what is wrong with it.
+"""Converts one column of a table to its kind in the job, and reports what is wrong with it.
 
-A `Problem` stops the peer from training; a `Note` only informs the owner. Each has *remedies*,
-which say what to do. A message's `page=` wording is for the browser page. The owner's *words* are
-the table's own spellings of the job's values. A column's *levels* are its numbers, if the job lists
-them. *Odd* cells are neither empty nor of the column's kind.
-
-The job describes a numeric column by its `typical` value and its `spread` (standard deviation); a
-spread of 0 gives no scale to compare with. A category may have hash *buckets*, which take the
-values that the job does not list. The column that the model learns to predict has `predict` set.
-MOSTLY is the fraction that counts as nearly all rows.
-
-`Cells` is one column as it was read, with its distinct `texts` and the `counts` of their rows.
-`cells.converted(parse)` gives one number for each row, and NaN where `parse` returns None. `rules`
-parses single cells, and `suspicions` has the statistical tests. `known` is always a sample of a
-column's numbers, without the missing ones. `named` lists a few values for a message.
+*Odd* cells are neither empty nor of the column's kind. A numeric column's *levels* are its numbers,
+if the job lists them. A category may have hash *buckets*, which take the values that the job does
+not list. `known` is always a sample of a column's numbers, without the missing ones. `suspicions`
+has the statistical tests.
 
 For example, the job lists the values "female" and "male", and the owner's table has "f" and "m".
 The owner then writes `sex = {female = "f", male = "m"}` under [data.values]. An empty entry,
@@ -101,16 +90,16 @@ class Conversion:
     """The conversion of one column. The methods add what they find to `problems` and `notes`."""
 
     table: Table
-    name: str  # the column's name in the job
-    here: str  # its heading in the owner's table
-    column: Column  # what the job says about it
-    own: OwnTable  # the owner's settings for reading the table
+    name: str
+    here: str
+    column: Column
+    own: OwnTable
     problems: list[Problem] = field(default_factory=list)
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words now, if some cells have the job's *value labels* (names for
-        its codes, such as "female" for 1). Otherwise the method `values` replaces them later.
+        """Replace the owner's words now, if some cells have the job's value labels, such as
+        "female" for 1. Otherwise the method `values` replaces them later.
 
         The caller turns these labels into codes between the two calls. Suppose that the owner's
         word for the job's 0 is "1". A cell "female" would become 1, and `values` would then
@@ -132,7 +121,7 @@ class Conversion:
         """
         self._check_brackets()
         # Report spreadsheet errors such as #DIV/0!. `cells.texts` may also list texts that occur
-        # only in other parts of a long file, so check that some row has the text.
+        # only in other chunks of a long file, so check that some row has the text.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -272,7 +261,6 @@ class Conversion:
         column = self.column
         words = self.own.values.get(self.name, {})
         folded = partial(rules.folded, exact=column.exact)
-        # Map each of the job's values to its index. `folded` normalises a text's spelling.
         index_by_word = {folded(value): float(place) for place, value in enumerate(column.values)}
         unlisted_words = self.further_values()
         if unlisted_words:
@@ -519,8 +507,7 @@ class Conversion:
     def _with_spaced_numbers(
         self, cells: Cells, values: Numbers, empty: Mask, unit: str
     ) -> Numbers:
-        """Handle numbers such as 1 234 in a job whose version of the preprocessing does not read
-        them.
+        """Handle numbers such as 1 234 if the job's version of the preparation does not read them.
 
         If there are only a few, or if the column has no scale, they stay missing values, because
         existing models were trained that way. Otherwise they are read: such a table used to be

@@ -1,8 +1,7 @@
-"""Computes the model's inputs from one converted table column, for many rows at once.
+"""Computes the model's inputs from one converted column, for many rows at once.
 
 A number is standardized, a category is one-hot encoded, and the words of a text are hashed into
-*buckets*. A column can also have a *flag*: one more input, which is 1 where the value is missing. A
-*base* is a pretrained encoder for texts or pictures.
+buckets. A column can also have a *flag*: one more input, which is 1 where the value is missing.
 
 `gossipd.inputs.columns` states the rules and follows them for a single row; a test compares both
 implementations.
@@ -60,9 +59,7 @@ def _write_category(x: Any, column: Column, places: Numbers) -> None:
 
 
 def _write_words(x: Any, column: Column, cells: Cells) -> None:
-    """Write 1 into the bucket of each word. `cells.texts` has the distinct texts, and
-    `cells.places` has the index of each row's text.
-    """
+    """Write 1 into the bucket of each word."""
     assert cells.places is not None
     buckets_by_text = [list(buckets_of(text, column.buckets)) for text in cells.texts]
     for begin in range(0, len(x), ROWS_AT_ONCE):

@@ -1,6 +1,7 @@
-"""Reads the targets of a survival analysis from a table. The job predicts two columns: one has the
-follow-up times, and the other says whether the event happened. A row without the event is
-*censored*. For example:
+"""Reads the targets of a survival analysis from a table.
+
+The job predicts two columns: one has the follow-up times, and the other says whether the event
+happened. For example:
 
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
@@ -93,7 +94,6 @@ def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bo
     is_negative = times < 0
     if not (count := int(is_negative.sum())):
         return times, NO_MESSAGE, False
-    # MOSTLY is the fraction of the known times that must be valid.
     are_many = count > max(1, (1 - MOSTLY) * int((~numpy.isnan(times)).sum()))
     finding = (
         f"{count} time{'s are' if count > 1 else ' is'} negative ({table.places(is_negative)})"

@@ -1,9 +1,7 @@
-"""Chooses in which form a table's column is read, according to what the job says about the column.
+"""Chooses in which form a column's cells are read, by what the job says about the column.
 
-The same column (`Cells`) can have several forms: parsed numbers, the texts exactly as written
-(000071), or, in files of SPSS and Stata, the *value labels* of its numeric *codes* (1 = "female").
-A column with value labels has a `legend`. A *draft* is a job that `gossipd init` writes from a
-table.
+The forms are parsed numbers, the texts exactly as written (000071), and, in files of SPSS and
+Stata, the value labels of numeric codes. A column with value labels has a `legend`.
 """
 
 from __future__ import annotations
@@ -41,9 +39,7 @@ def as_codes(cells: Cells) -> Cells:
 def for_column(
     cells: Cells, column: Column, own_words: Iterable[str] = ()
 ) -> tuple[Cells, Message]:
-    """Return the form of the cells that fits a column of the job, and a note for the owner or
-    NO_MESSAGE. `own_words` are the owner's spellings of the job's values.
-    """
+    """Return the form of the cells that fits a column of the job, and a note or NO_MESSAGE."""
     if (labelled := by_labels(cells, column, own_words)) is not None:
         return labelled, NO_MESSAGE
     if cells.legend:

@@ -1,14 +1,9 @@
-"""Reads and detects *group* columns in a table: columns with the id of a patient, a customer or a
-device. All rows of one group must be on the same side of the split into training and held-out data.
+"""Reads and detects *group columns*, which have the id of a patient, a customer or a device.
 
 Ages, postcodes and scores repeat too, so repeated values are not enough. A column counts as a group
-if its name says so ("patient", "customer_id", "MRN"). If its name only suggests some id
+column if its name says so ("patient", "customer_id", "MRN"). If its name only suggests some id
 ("pnr_key"), or if its values look like codes, rows with the same value must also resemble each
 other. `unnamed_ids` finds group columns without any such hint.
-
-`Cells` is one column. It has either `numbers`, with NaN for an empty cell, or its distinct `texts`
-and, in `places`, the index of each row's text. Its `written` form has the texts as they are in the
-file. Below EXACT (2**53), a float holds every integer exactly.
 """
 
 from __future__ import annotations
@@ -72,7 +67,7 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     ids = digests.of_numbers(numbers)
     has_id = numpy.isfinite(numbers)
     # As floats, 9100000000000003 and …04 would be one id, and so would 7.1 and 7.10. So use their
-    # texts. 007 and 7 are one id on purpose.
+    # texts. Floats hold all integers only below EXACT. 007 and 7 are one id on purpose.
     is_long = has_id & (abs(numbers) >= EXACT)
     is_fraction = numbers > numpy.floor(numbers)
     if is_long.any() or is_fraction.any():

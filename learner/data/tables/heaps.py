@@ -1,9 +1,8 @@
-"""Finds *heaps* in a numeric table column: one value that occurs in several rows, far from the
-other numbers. `suspicions` then asks the owner about them.
+"""Finds *heaps* in a numeric column: a value that occurs in several rows, far from the others.
 
 A heap is probably a code, such as 300 for an age over 89, 0 for a blood pressure that was not
 taken, or the day 1970-01-01. Real measurements become rare towards the ends of their range, and
-seldom repeat there.
+seldom repeat there. `suspicions` asks the owner about each heap.
 
 The *gap* between a heap and the *rest* of the values must be large compared with each of three
 things:
@@ -32,7 +31,7 @@ MAX_AT_END = 8
 # The gap must exceed this fraction of the rest's span without outliers. For a normal distribution,
 # that is 1.5 standard deviations.
 SHARE_OF_SPAN = 1 / 3
-TAIL = 0.1  # the share of the rows that form a tail
+TAIL = 0.1  # the fraction of the rows that form a tail
 # *Strays* are a few rows that lie in the gap, and do not count as a part of the rest. There may be
 # this many for each row of the heap.
 STRAYS = 0.1

@@ -5,13 +5,7 @@ lists. An owner's table may have either that column, or one column for each labe
 a list without labels. But if the job has a label for that case, such as "No Finding", an empty cell
 is a missing value.
 
-`labels_of` serves `gossipd init`, which drafts a job from a table. `split_for_job` reads a table
-for an existing job. The *account* tells the owner which data are left out or changed, and `Lost`
-has the kinds of its entries. A message's `page=` wording is for the browser page.
-
-The *owner* is the person who runs the peer, and `own` has the owner's settings for the table.
-`name` is a column's name, and in `split_for_job`, `here` is its heading in the owner's table.
-`Cells` are the cells of a column; their `counts` map each distinct text to its number of rows.
+`labels_of` serves a draft, and `split_for_job` reads a table for an existing job.
 """
 
 from __future__ import annotations
@@ -54,8 +48,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     counts = _counts(cells)
     # Labels are compared without case. Each keeps its most frequent spelling.
     labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
-    # In a real list, some label occurs in different cells. In a class such as "ill; sent home", no
-    # part does.
+    # In a real list, some label occurs in different cells. In a class such as "ill; sent home",
+    # neither half does.
     do_labels_recur = sum(len(_labels(text)) for text in cells.counts) > len(labels)
     if not do_labels_recur or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []

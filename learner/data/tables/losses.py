@@ -1,25 +1,14 @@
-"""Counts the cells, rows and columns that a table loses on its way to the model, and finds the
-losses that must stop a job.
-
-A *loss* here is lost data, not a loss function. The losses are collected in an `Account` for the
-table's owner. The *outcome* is the predicted column. The *founder* drafts the job from a first
-table; a *partner* is any other owner, who must fit a table to that job. A message's `page=` wording
-is for the browser page.
+"""Adds to the account what a table loses on its way to the model, and finds the stops.
 
 `cells` are a column as the table has it, and `values` are the converted numbers, with NaN for no
-value. A category's value is the index of its class, and a yes/no column has 1 and −1. MOSTLY (0.9)
-is the fraction that counts as nearly all rows. In survival analysis, the outcome is a time and a
-status; a row is *censored* if its status says that no event has happened by that time.
-
-A `Column` is the job's description of a column. Its `typical` and `spread` are the *scale* by which
-numbers are standardized; a spread of 0 means that the job has no scale for it. Its `events` are the
-values of a status that mean that the event has happened.
+value. A category's value is the index of its class, and a yes/no column has 1 and −1. In survival
+analysis, the outcome is a time and a *status*, whose `events` are the values that mean the event.
 
 Rules kept here:
-- losses are found by comparing the cells with the values that were made from them, so a new rule of
-  reading cannot drop a cell unnoticed;
+- lost cells are found by comparing the cells with the values that were made from them, so a new
+  rule of reading cannot drop a cell unnoticed;
 - a dropped row is counted once, under its outcome and its first reason;
-- a loss that depends on the outcome biases every prediction of the model, so it is a `Stop`.
+- dropping rows by their outcome biases every prediction of the model, so it is a stop.
 """
 
 from __future__ import annotations
@@ -58,7 +47,7 @@ ONLY_IN_DROPPED_ROWS = Message(
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """A loss in a column that would make the model wrong, and so needs the owner's answer."""
+    """Dropped rows that would make the model wrong, and so need the owner's answer."""
 
     column: str
     for_leader: Message  # with remedies that change the job
@@ -83,9 +72,7 @@ def count_reading(account: Account, table: Table) -> None:
 
 
 def count_cells(account: Account, name: str, column: Column, cells: Cells, values: Numbers) -> None:
-    """Add the cells of a column that got no value, or that were merged with other values. `values`
-    are the converted cells, as in `table_fit.Fit`.
-    """
+    """Add the cells of a column that got no value, or that were merged with other values."""
     has_no_value = numpy.isnan(values)
     # Among the cells without a value, count the texts that do not plainly mean "missing". Words
     # such as "none" count too, because they may mean "no finding".
@@ -127,7 +114,7 @@ def _count_merged(
     # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     texts_as_written = cells.written if may_hide_zeros else cells.as_texts
-    # `places` has each row's index into `texts`. So each row writes its value's index to its text.
+    # Each row writes its value's index to its text.
     index_of_text = numpy.full(len(texts_as_written.texts), numpy.nan)
     index_of_text[texts_as_written.places] = indices
     spellings: dict[float, list[str]] = {}
@@ -222,7 +209,7 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
 
 
 def _as_missing(lead: str, name: str, words: list[str]) -> tuple[Remedy, Remedy]:
-    """Return the founder's and a partner's remedy that declare words to be missing values."""
+    """Return the leader's and another owner's remedy that declare words to be missing values."""
     flag = f"{lead}, add --missing {shell.quote(name + '=' + ','.join(words))}"
     setting = f"{lead}, write under [data.missing]: {toml_value(name)} = {toml_value(words)}"
     page = f"{lead}, {AS_MISSING}"

@@ -1,15 +1,7 @@
-"""Reads the columns of a data owner's table that match the job's columns: inputs, targets, times to
-an event, and patient ids (*groups*). `matching.fit` calls these functions.
+"""Reads a table's columns that match the job's: inputs, targets, times to an event, and ids.
 
-`converting` turns the cells into numbers. This module checks the result, and stores it with its
-problems and notes in a `Fit`. `name` is a column's name in the job, and `here` is its heading in
-the table; `pairs` maps the first to the second. `own` has the owner's settings for reading the
-table. A message's `page=` wording is for the browser page.
-
-A *problem* prevents training, and a *note* is a warning. A *question* is a doubt that only the
-owner can settle, and a *stop* is a serious loss of data. The *account* counts the data that are
-left out or changed. For a time to an event, `censored_at` names a column with the times of rows
-without the event, and `since` names a column with the dates on which follow-up starts.
+`matching.fit` calls these functions. `converting` turns the cells into numbers; this module checks
+the result, and stores it in the `Fit`.
 """
 
 from __future__ import annotations
@@ -53,7 +45,7 @@ def read_column(
     """Convert one column into `fitted`, and note what is wrong with it. This removes the column
     from `table`.
     """
-    # Step 1: prepare the cells. `words` are the owner's own words for the job's values.
+    # Step 1: prepare the cells.
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
     original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
@@ -98,7 +90,7 @@ def _report_missing(fitted: Fit, name: str, column: Column, empty: Mask) -> None
         fitted.problems.append(Problem(name, Message("has no values here"), reasons.EMPTY))
     elif empty.all():
         fitted.note(name, f"has no values here; {WITHOUT}")
-    elif not column.spread:  # 0 means that the job has no scale for the column
+    elif not column.spread:
         fitted.note(name, NO_SCALE)
     elif count > len(empty) / 2:
         fitted.note(name, f"{count} of {len(empty)} values are missing")
@@ -126,8 +118,10 @@ def _negative_problem(name: str, places: str) -> Problem:
 def read_time(
     fitted: Fit, table: Table, cells: Mapping[str, Cells], pairs: Mapping[str, str], own: OwnTable
 ) -> dict[Message, Mask]:
-    """Read the time to an event into `fitted`. `cells` has the columns that give the time, by their
-    names in the job. Returns the masks of the rows without a time, by reason.
+    """Read the time to an event into `fitted`. Returns masks of the rows without one, by reason.
+
+    `cells` has the columns that give the time, by their names in the job: the time column, its
+    `censored_at` with the times of censored rows, and its `since` with the starts of follow-up.
     """
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]

@@ -1,15 +1,7 @@
-"""Compares a data owner's table with the job's columns, and converts the columns that match.
+"""Compares an owner's table with the job's columns, and converts the columns that match.
 
-The result is a `Fit`, from which `samples` makes the model's inputs. In it, a *problem* stops this
-peer from training, and a *note* only informs the owner. The *account* lists all data that are left
-out or changed. A stored *matching* maps the owner's headings, words and units to the job's. `own`
-has the owner's settings for reading the table. A message's `page=` wording is for the browser page.
-
-A *question* is a doubt about a column that only the owner can settle. A *stop* is a loss of data so
-serious that the peer should not train. A *group* is the rows of one person. A survival job predicts
-two columns: an *event*, and the *time* until it. `name` is a column's name in the job, and `here`
-is its heading in the table; `pairs` maps the first to the second. An owner sets such a heading in
-`own.names`, and lists in `own.unmeasured` the job's columns that were never measured.
+An owner sets a column's heading in `own.names`, and lists in `own.unmeasured` the job's columns
+that were never measured.
 
 Rules kept here:
 - columns and values match by name, whatever their order and case; an owner's own words for them
@@ -86,8 +78,8 @@ def fit(
 
     The options:
     - `is_split`: the rows will be split for training. Only then do groups matter;
-    - `is_strict`: a `losses.Stop` is a problem. Otherwise it is a note, because jobs of earlier
-      releases train in spite of it;
+    - `is_strict`: a stop is a problem. Otherwise it is a note, because jobs of earlier releases
+      train in spite of it;
     - `can_ask`: the caller can ask the owner, so a question is a problem. Otherwise it is a note,
       so that a stored job goes on.
     """

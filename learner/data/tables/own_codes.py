@@ -1,14 +1,9 @@
-"""Applies a data owner's settings to the columns of a table, before they are compared with the job.
+"""Applies an owner's settings to the columns of a table, before they are compared with the job.
 
-The settings (`own`) can declare codes for missing values, such as 999; the owner's own *words* for
-the job's values, such as "F" for "female"; and dates that are stored as a number of days.
-`own.names` maps the job's name of a column to its heading in the table.
+The settings can declare codes for missing values, such as 999; the owner's words; and dates that
+are stored as a number of days. `own.names` maps the job's name of a column to its heading.
 
-`Cells` is one column of the table. It has either `numbers`, or its distinct `texts` and, in
-`places`, the index of each row's text. Its `written` form has the texts as they are in the file. In
-a file of a statistics program, numbers may have labels, such as 1 = "male"; `labelled` or `coded`
-is then the same column in the other form. `folded` normalizes a text, so that "Home" equals "home",
-and "1.0" equals "1".
+If a file has value labels, a column's `labelled` or `coded` is the same column in the other form.
 """
 
 from __future__ import annotations

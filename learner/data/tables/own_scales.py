@@ -1,5 +1,4 @@
-"""Computes the rounded mean and standard deviation (*spread*) of each numeric column of a data
-owner's table, for `gossipctl data share`.
+"""Computes the rounded scale of each numeric column of a table, for `gossipctl data share`.
 
 The owners share these numbers, and agree on one scale for each column (`learner.job.scales`). For
 privacy, a column is left out if too few people have a value in it. This runs in a child process,
@@ -37,7 +36,7 @@ def answer(question: ColumnFigures) -> dict[str, Any]:
 def own_scales(fitted: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
     """Return the rounded mean and spread of each number or date that enough records have.
 
-    `fitted` is the table converted to numbers, and `least` the owner's minimum of records."""
+    `least` is the owner's threshold for small cells."""
     groups = None
     if fitted.group is not None:
         _, ids, has_id = fitted.group

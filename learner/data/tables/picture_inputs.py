@@ -1,11 +1,8 @@
-"""Computes the model's inputs for a table's columns of pictures, whose cells are paths of files.
+"""Computes the base's features for a table's columns of pictures, whose cells are paths.
 
-A pretrained encoder (`Encoding`) turns each picture into features. A `Fit` collects the table's
-converted columns, and what is wrong with them.
-
-This module also identifies the rows, for the split into training and held-out data. As in a folder
-of pictures, a row is identified by the pixels of its pictures, and DICOM files name their patient.
-So the same pictures are held out whatever the files are called.
+This module also identifies the rows, for the held-out split. As in a folder of pictures, a row is
+identified by the pixels of its pictures, and DICOM files name their patient. So the same pictures
+are held out whatever the files are called.
 """
 
 from __future__ import annotations

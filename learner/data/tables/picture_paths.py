@@ -1,15 +1,10 @@
-"""Finds the files that a table's column of pictures names, and recognises such a column when a job
-is drafted from a table.
+"""Finds the files that a column of pictures names, and recognises such a column for a draft.
 
 A cell is a path, either absolute or relative to the table's folder. It may also be just a file's
 name, with or without its extension, if exactly one picture up to DEPTH folders below the table has
 that name.
 
-A table that was uploaded through the browser page can name only files of the same upload.
-
-To *draft* a job is to propose its columns from the table of an *owner*, the person who runs the
-peer. `Cells` are the cells of one column. A *mask* is a segmentation mask, which must not be an
-input. In a message, `page=` is the wording for the web UI.
+A table that was uploaded through the page can name only files of the same upload.
 """
 
 from __future__ import annotations
@@ -117,7 +112,6 @@ def located(table: Table, cells: Cells) -> tuple[Cells, Message, bool]:
         f" name ({table.places(lost)})",
         WHERE,
     )
-    # They are too many if less than the fraction MOSTLY of the named files is found.
     return paths, message, bool(lost.sum() > (1 - MOSTLY) * is_named.sum())
 
 
@@ -159,7 +153,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     may_be_names = (heading_suggests_files or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
     if not have_extensions and (is_predicted or not may_be_names):
         return None
-    # Pictures that are to be predicted are probably masks.
+    # Pictures that are to be predicted are probably segmentation masks.
     if is_predicted:
         return Column("left out"), masks.MASKS.prefixed("it names pictures, such as the ")
     # Look for the files. If they are missing, tell the owner only if the column clearly names
@@ -168,7 +162,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
         return (Column("left out"), NOT_FOUND) if have_extensions or len(files) > SAMPLED else None
-    # The pictures are masks if both their names and their pixels suggest it.
+    # Masks must not be inputs. The pictures are masks if both their names and pixels suggest it.
     if masks.NAME.search(f"{name} {sampled_texts[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
     # `flag` adds an input that says that the picture is missing, if some rows have none.

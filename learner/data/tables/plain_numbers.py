@@ -1,7 +1,7 @@
 """Reads the simplest kind of table: a line of names, and then numbers with commas between them.
 
-Jobs with version 1 of the data preprocessing know only this kind, and must keep reading it in the
-same way. Nothing is interpreted: `#` begins a comment, and names may be equal, empty or numbers.
+Jobs with version 1 of the preparation know only this kind, and must keep reading it in the same
+way. Nothing is interpreted: `#` begins a comment, and names may be equal, empty or numbers.
 """
 
 from __future__ import annotations

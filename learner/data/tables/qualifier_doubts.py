@@ -1,6 +1,7 @@
-"""Asks an owner about the cells of `qualifiers`: a second unit, or the status of an unfilled form.
+"""Asks an owner about cells that change what other columns mean, such as a second unit.
 
-The answer recodes that cell, and `own_codes.as_meant` applies it. Until then nothing is converted.
+`qualifiers` finds these columns: units, and the status of a form that may be unfilled. The answer
+recodes the cell, and `own_codes.as_meant` applies it. Until then nothing is converted.
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class QualifierDoubt:
 
     @property
     def finding(self) -> str:
-        """What is in doubt. It has no count, so that all parts of a long file say the same."""
+        """What is in doubt. It has no count, so that all chunks of a file say the same."""
         if not self.qualified:
             return f"has the units {self.unit} and {self.cell}, but it is unclear of which numbers"
         columns = named(self.qualified)

@@ -6,7 +6,7 @@
 A column of units qualifies a measurement. The status of a REDCap form qualifies its checkboxes,
 which are exported as 0 also if the form was never filled in.
 
-Only the headings decide which columns are meant, so that all parts of a long file agree. Owners'
+Only the headings decide which columns are meant, so that all chunks of a long file agree. Owners'
 stored answers (`own_words`) rely on these rules, so they must not change.
 """
 

@@ -1,13 +1,4 @@
-"""Turns a data owner's table into the model's inputs and targets, after `matching` has checked it
-against the job.
-
-A `Fit` collects the table's converted columns, and what is wrong with them. A *base* is a
-pretrained encoder for texts or pictures, and an `encoding` applies it.
-
-A *digest* is a hash by which a row is recognized later, so that it stays in training or held out. A
-*group* is the rows of one person. `rules` is the module that defines how a column becomes inputs.
-In a message, `page=` is the wording for the web UI.
-"""
+"""Turns a table into the model's inputs and targets, after `matching` has checked it."""
 
 from __future__ import annotations
 
@@ -111,8 +102,8 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
     # Store x in column-major order, because it is filled column by column. Strided writes into a
     # large table take much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
-    # Each column of the table fills the inputs x[:, begin:end]. The columns that the base reads
-    # (`by_base`) are collected in `encoded`, and get their features at the end.
+    # Each column of the table fills the inputs x[:, begin:end]. The columns that the job's base
+    # reads (`by_base`) are collected in `encoded`, and get their features at the end.
     begin = 0
     are_all = bool(usable.all())
     encoded = []

@@ -1,15 +1,7 @@
-"""Loads a table as the data source of a job. `learner.data.sources` calls this module.
+"""Loads a table as the data source of a job, for `learner.data.sources`.
 
-There are two cases. If the job describes its columns (`data.columns`), `by_columns` matches the
-table with them. Otherwise `of_numbers` takes the table's numbers as they are.
-
-`own` has the owner's settings for reading the table. The *preparation* is the version of the
-preprocessing that the job uses. A message's `page=` wording is for the browser page.
-
-The *owner* is the person who runs the peer. A `Fit` is the result of matching a table with the
-job's columns; its *problems* prevent training, and its *notes* are warnings. A stored *matching*
-translates the owner's headings and codes to the job's, and its *notation* says how numbers and
-dates are written. In this file, `source` is the path of the table.
+If the job describes its columns (`data.columns`), `by_columns` matches the table with them.
+Otherwise `of_numbers` takes the table's numbers as they are. `source` is the path of the table.
 """
 
 from __future__ import annotations
@@ -71,12 +63,11 @@ def by_columns(
     data: Data | None = None,
 ) -> TableSamples:
     """Read a table, check it against the job's `columns`, and return its samples. `data` has the
-    job's settings for reading, and `encoding` applies its pretrained encoder. Raises LearnerError
-    (data).
+    job's settings for reading, and `encoding` applies its base. Raises LearnerError (data).
     """
     wanted = job_columns.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
-    # From version WHOLE (4) of the preparation on, a serious loss of data prevents training.
+    # From version WHOLE (4) of the preparation on, a stop prevents training.
     is_strict = data is not None and data.preparation >= WHOLE
     fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
@@ -129,8 +120,8 @@ def _notes(table: Table, fitted: Fit) -> tuple[Message, ...]:
 def opened(
     source: str, own: OwnTable, *, preparation: int = NEWEST, in_parts: bool = False
 ) -> Table:
-    """Read a table, with the notation of the owner's stored matching if that still applies. For the
-    arguments, see `files.reading.read`. Raises LearnerError (data).
+    """Read a table, with the notation for numbers and dates from the owner's stored matching, if
+    that still applies. For the arguments, see `files.reading.read`. Raises LearnerError (data).
     """
     with _errors_of(source, own):
         if notation := own.matching.get("notation"):
@@ -144,7 +135,7 @@ def opened(
 
 
 def parts_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
-    """Yield the table itself or, if it is only a sample of a long file, all parts of that file.
+    """Yield the table itself or, if it is only a sample of a long file, all chunks of that file.
     Raises LearnerError (data).
     """
     with _errors_of(source, own):

@@ -1,9 +1,8 @@
-"""Checks whether a stored *matching* still holds for a data owner's table.
+"""Checks whether the matching that an owner has accepted still holds for the owner's table.
 
-A matching maps the table's headings, words and units to the job's columns; the owner has accepted
-it once (`learner.job.proposal`). Its words and unit factors hold only for the heading and the unit
-that the column had then. Otherwise a factor for pounds would be applied to next year's export in
-kilograms.
+The words and unit factors of a matching (`learner.job.proposal`) hold only for the heading and the
+unit that the column had then. Otherwise a factor for pounds would be applied to next year's export
+in kilograms.
 """
 
 from __future__ import annotations
@@ -34,8 +33,8 @@ def stated_unit(heading: str, cells: Cells, entry: Entry) -> str:
 
 def outdated(table: Table, own: OwnTable, codebook: Mapping[str, Entry]) -> dict[str, str]:
     """Find the columns whose heading or unit has changed since the matching was accepted. Return a
-    description of each change, by the column's name in the job. `own` has the owner's settings,
-    with the matching not yet applied.
+    description of each change, by the column's name in the job. The matching must not be applied to
+    `own` yet.
     """
     if not own.has_matching_for(table.columns):
         return {}

@@ -1,15 +1,15 @@
-"""Detects likely mistakes in a table column whose cells are all valid numbers: another unit,
-another coding of the answers, days counted from another year, or a code for missing values.
+"""Detects likely mistakes in a column whose cells are all valid numbers.
 
-The owner's numbers are compared with what the job says about the column: its `typical` value and
-`spread` (standard deviation), its `levels` if it has only a few numbers, and its `log_around` if it
-is a skewed amount. `known` is always the numbers that are not missing. A *heap* is a repeated value
-far from the others (`heaps`). A *missing code* is a number such as 999 or -9 that stands for a
-missing value. An *answer code* is a small integer for an answer on a form, such as 1 = male. A
-*site* is one owner's peer. A spread of 0 means that the job does not know the column's scale.
+These are another unit, another coding of the answers, days counted from another year, and codes for
+missing values. The numbers are compared with the column's scale in the job, with its `levels` if it
+has only a few numbers, and with its `log_around` if it is a skewed amount.
+
+`known` is always the numbers that are not missing. A *missing code* is a number such as 999 or -9
+that stands for a missing value. An *answer code* is a small integer for an answer on a form, such
+as 1 = male.
 
 Rules kept here:
-- a site may simply have other patients, so a shifted mean alone raises no suspicion;
+- an owner may simply have other patients, so a shifted mean alone raises no suspicion;
 - nothing is converted because of a suspicion. The owner is asked, and may confirm the data.
 """
 
@@ -208,7 +208,8 @@ def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
 
 def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, int]:
     """Return the numbers that seem to be codes and not measurements, each with its number of rows.
-    These are heaps of any value, and the usual CODES, for which less evidence is enough.
+    These are any repeated value far from the others (`heaps`), and the usual CODES, for which less
+    evidence is enough.
     """
     codes = heaps(known) | usual_codes(known, column)
     # A number that the job lists as an answer is no code, unless it is one of the usual CODES.
@@ -352,7 +353,7 @@ def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> 
     each.
     """
     # The question has two answers. Each is worded three times: for the configuration file, for the
-    # browser page, and as flags of the command line. First answer: the codes are missing values.
+    # page, and as flags of the command line. First answer: the codes are missing values.
     column = toml_value(name)
     listed = f"[{', '.join(codes)}]" if are_numbers else toml_value(list(codes))
     as_missing = FlagAnswer(

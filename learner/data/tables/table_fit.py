@@ -1,6 +1,4 @@
-"""Defines `Fit`, the result of matching a data owner's table with the job's columns
-(`matching.fit`). All dictionaries in it are keyed by the columns' names in the job.
-"""
+"""Defines `Fit`, the result of `matching.fit`. Its dictionaries are keyed by the job's names."""
 
 from __future__ import annotations
 
@@ -21,9 +19,9 @@ from learner.job.columns import Column
 class Fit:
     """A table's columns, converted as the job says, and what is wrong with them."""
 
-    columns: Mapping[str, Column]  # what the job says about each column
-    problems: list[Problem] = field(default_factory=list)  # these stop the peer from training
-    notes: list[Note] = field(default_factory=list)  # these only inform the owner
+    columns: Mapping[str, Column]
+    problems: list[Problem] = field(default_factory=list)
+    notes: list[Note] = field(default_factory=list)
     # For each column that the model reads or predicts: float64 [n], with NaN for a missing value. A
     # category has the index of each value among the job's `values`, followed by its hash `buckets`,
     # or −1 for any other value. A text has a hash.
@@ -37,8 +35,7 @@ class Fit:
     # The column of patient ids, if any: its name, a hash of each row's id, and which rows have one.
     group: tuple[str, Digests, Mask] | None = None
     keys: Digests | None = None  # a hash of each row, if its pictures identify it
-    account: Account = field(default_factory=Account)  # everything that is left out or changed
-    # Losses of data that would bias the model.
+    account: Account = field(default_factory=Account)
     stops: list[losses.Stop] = field(default_factory=list)
     # Questions about cells such as "90+", which state an amount but are no number. Until the owner
     # answers, these cells are read as before.

@@ -1,5 +1,4 @@
-"""Detects a table's columns of patient ids by their values alone, when the heading gives no hint.
-Such a column matters because one patient's rows must not be split between training and evaluation.
+"""Detects columns of patient ids by their values alone, when the heading gives no hint.
 
 The rows of one patient agree in the patient's own columns, such as age and sex. So a column may be
 an id if its values form many small groups, and each group has a single value in some other column.
@@ -15,7 +14,7 @@ Other columns also repeat, and are told apart from ids as follows:
 
 A heading is no evidence for an id here, but a heading such as "age" or "weight (kg)" is evidence
 against. Columns are compared by their *ranks*: the index of each value among the sorted distinct
-values, or -1 for an empty cell. A column (`Cells`) has either `numbers`, or its distinct `texts`.
+values, or -1 for an empty cell.
 """
 
 from __future__ import annotations
@@ -246,7 +245,7 @@ def _ranks(cells: Cells) -> Places:
     if cells.numbers is not None:
         keys = cells.numbers
     else:
-        # A double argsort gives each distinct text's rank. `cells.places` has each row's text.
+        # A double argsort gives each distinct text's rank.
         keys = numpy.argsort(numpy.argsort(numpy.array(cells.texts, object)))[cells.places]
     is_filled = ~missing(cells)
     ranks = numpy.full(len(cells), -1)

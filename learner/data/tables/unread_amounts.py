@@ -1,5 +1,4 @@
-"""Finds cells in a table's numeric column that state an amount, but give no usable number, and
-builds the question to the table's owner about them.
+"""Finds cells that state an amount but give no usable number, and asks the owner about them.
 
 Examples are '90+ years', '5-10', 'undetectable' and 1e300. They are often the most extreme
 patients, so taking them for missing values would bias the results. Only their owner knows which

@@ -1,7 +1,6 @@
-"""Reads a table column whose cells have the job's *value labels* in place of its values.
+"""Turns the job's value labels in a column back into its values.
 
-A job can give each value of a column a label, such as 1 = "female". Some exports write the value,
-and others write the label. This module turns the labels back into values.
+A job can give each value of a column a label. Some exports write the value, and others the label.
 """
 
 from __future__ import annotations
@@ -20,8 +19,8 @@ def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells |
     """Replace the job's labels in the cells by the job's values. Return None if the cells have no
     such labels.
 
-    A file of SPSS or Stata has its own labels, which take priority over its codes. `own_words`, the
-    owner's spellings of the job's values, take priority over both.
+    A file of SPSS or Stata has its own labels, which take priority over its codes. The owner's
+    words take priority over both.
     """
     texts = cells if cells.labelled is None else cells.labelled
     own = {*map(folded, own_words)}
