@@ -1,1 +1,15 @@
-"""Which records are held out: their digests and groups, the split, and what a run remembers."""
+"""Decides which records are held out, and keeps that split when an owner's data change.
+
+Start at `split`. `records` identifies records, `drawing` makes a new split, `history` stores it,
+and `changes` carries it over to changed data.
+
+Terms:
+- A record's *side* is training, held out or unused.
+- A record's *key* is a digest of its inputs, and a *group* is always a group of records.
+- A *unit* is a set of records that must stay on one side: a group, equal records, or a single
+  record.
+- The *history* of a run's split has each record's side, and the digests by which the record is
+  recognised later. Its *summary* lacks these digests.
+- A data set is *shared* if all peers have it and divide it into parts. Otherwise it is a peer's
+  *own*.
+"""

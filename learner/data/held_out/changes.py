@@ -1,16 +1,12 @@
 """Keeps training records out of the evaluation when an owner's data change during a run.
 
-A run splits its records into *training* and *held-out* ones, and stores that in its `History`.
-The owner may then add, delete or correct records. This module finds the old records in the new
-data, and splits the others. Its terms (see `records`):
-- a *key* is a hash of a record's inputs;
-- a *group* is all records of one person;
-- a *unit* is a set of records that must stay in one split: a group, or equal records;
-- a *partial hash* is one that can survive a correction: of half of the inputs, or of a file's name.
+The owner may add, delete or correct records. This module finds the history's records in the new
+data, and splits the others. A *partial hash* is one that can survive a correction: of half of the
+inputs, or of a file's name.
 
 Rules kept here:
-- a record stays in its split, and a new record gets the split of its group. A unit with any
-  training record goes to training;
+- a record keeps its side, and a new record gets the side of its group. A unit with any training
+  record goes to training;
 - a new record counts as the corrected form of a deleted one if both have the same partial hash, and
   no other record had that hash;
 - a deleted training record without a corrected form is *lost*. Any new record may then be that
@@ -67,7 +63,7 @@ def recognised(records: Records, history: History) -> Recognised:
             is_deleted &= ~was_corrected
 
     # 3. By group. A deleted record is not lost if its group is still there, because its corrected
-    # form would stay in that group's split.
+    # form would stay on that group's side.
     if records.groups is not None and len(history.groups):
         trained |= among(records.groups, trained_groups(history))
         held |= among(records.groups, history.groups[was_held])
@@ -111,8 +107,7 @@ def held_out_now(
         kept_count = max(1, round(len(indices) * share / share_before))
         held[indices[kept_count:]] = False
 
-    # A new record may be a lost training record in another form. So after a loss, hold out no new
-    # record, as long as at least half of the wanted number are held out.
+    # If records were lost, hold out no new one, as long as half of the wanted number are held out.
     has_enough_held_out = held.sum() >= share * len(units) / 2
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training

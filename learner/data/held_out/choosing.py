@@ -1,8 +1,8 @@
 """Splits the held-out records into a validation half and a test half.
 
-The best model is *chosen* on the first half, and its metrics are reported on the second half, so
-that the choice does not bias them. A *group* is the records of one person. A record's half depends
-only on a hash of its group, so it stays the same when the data grow or are reordered.
+The best model is chosen on the first half, and its metrics are reported on the second half, so that
+the choice does not bias them. A record's half depends only on a hash of its group, so it stays the
+same when the data grow or are reordered.
 """
 
 from __future__ import annotations

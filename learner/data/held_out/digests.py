@@ -1,8 +1,4 @@
-"""Fast 64-bit hashes (*digests*) of many records at once. They are not cryptographic.
-
-The digests decide which records are held out, and find the same records again after the owner has
-changed the data. A *run*, one training of a job, stores them. The *preparation* is the versioned
-preprocessing of the data.
+"""Fast 64-bit digests of many records at once. They are not cryptographic.
 
 Rules kept here:
 - these functions never change, because runs store the digests. Also, version 3 of the preparation

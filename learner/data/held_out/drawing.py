@@ -1,10 +1,7 @@
-"""Chooses at random which records are held out for evaluation.
+"""Chooses at random which records are held out.
 
-A *unit* is a set of records that must stay together, such as the records of one patient
-(`records`). Its *key* is a hash of its content. `share` is the fraction to hold out. There are two
-methods:
-- `by_digest` decides by each unit's key, so a unit's result does not depend on the order of the
-  data;
+`share` is the fraction to hold out. There are two methods:
+- `by_digest` decides by each unit's key, so the result does not depend on the order of the data;
 - `stratified_holdout` decides by row number and seed, as earlier releases did.
 """
 
@@ -48,8 +45,8 @@ def by_digest(
     If `held` and `is_free` are given, only the units in `is_free` are drawn; the others keep their
     value in `held`.
 
-    The draw is corrected only if a class gets less than half or more than twice its share, or has
-    nothing left to train on. With differential privacy (`is_private`), it is never corrected,
+    The draw is corrected only if a class gets less than half or more than twice that fraction, or
+    has nothing left to train on. With differential privacy (`is_private`), it is never corrected,
     because one more record must not move any other record.
     """
     drawn = draws(keys)
@@ -98,8 +95,7 @@ def _bounds(counts: Numbers, share: float) -> tuple[Numbers, Numbers]:
 
 def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
     """Return the sorted indices, int64, of ⌈share · n⌉ held-out samples, stratified by class. They
-    follow from the seed and the samples' positions, as in versions 1 and 2 of the data
-    preprocessing.
+    follow from the seed and the samples' positions, as in versions 1 and 2 of the preparation.
 
     Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
     out.

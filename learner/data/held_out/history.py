@@ -1,16 +1,9 @@
-"""Stores which records a *run* (one training of a job) trains on and which it holds out, so that
-the split survives changes of the data.
+"""Stores the history of a run's split, so that the split survives changes of the data.
 
-Terms:
-- a record's *side* is its part of the split: training, held out, or unused;
-- the *history* has the side and the hashes of each record. `changes` finds the records by these
-  hashes after the owner has changed the data;
-- the *summary* is the history without the records' hashes.
-
-Each has a file beside the run's checkpoints, and is deleted with them. The history counts as a copy
-of the data, because trying all likely values reverses a hash (`daemon.storage.record_hashes`). So a
-backup has only the summary. After a restore or a deletion, the history can be rebuilt from the
-summary if the records are still the same, in the same order.
+The history and its summary each have a file beside the run's checkpoints, and are deleted with
+them. The history counts as a copy of the data, because trying all likely values reverses a hash
+(`daemon.storage.record_hashes`). So a backup has only the summary. After a restore or a deletion,
+the history can be rebuilt from the summary if the records are still the same, in the same order.
 """
 
 from __future__ import annotations
@@ -42,7 +35,7 @@ from learner.metadata.fingerprints import one_way
 from learner.schema import SchemaError
 
 FILE = RECORDS  # the name of the history's file; SPLIT is that of the summary's
-# The sides of a record. An unused one would be held out, but was trained on before.
+# The sides. An unused record would be held out, but was trained on before.
 TRAINING = 0
 HELD_OUT = 1
 UNUSED = 2
@@ -152,7 +145,7 @@ def _past_from_checkpoints(folder: Path, source_override: str, *, is_history_dam
         has_built_in_data = job.data.source in BUILT_IN and not source_override  # they never change
         if not metadata.trained or has_built_in_data:
             return Past(is_shared)
-        # From the version BY_RECORD of the preprocessing on, a run that has trained had a history.
+        # From the version BY_RECORD of the preparation on, a run that has trained had a history.
         if is_history_damaged or meaning.get("preparation", 0) >= BY_RECORD:
             return Past(is_shared, is_lost=True)
         split = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)

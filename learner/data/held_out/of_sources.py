@@ -1,12 +1,9 @@
-"""Computes the hashes that identify each record of an array, a torch Dataset or a folder of
-pictures. For tables, see `tables.samples`.
+"""Computes the digests of the records in an array, a torch Dataset or a folder of pictures.
 
-The hashes decide which records are held out, and find the same records again after the data have
-changed. A *group* is the records of one person. The *preparation* is the versioned preprocessing of
-the inputs.
+For tables, see `learner.data.tables.samples`.
 
-`Records.has_halves` says that each half of a hash covers half of the inputs, so that a corrected
-record can be found by the other half. Hashes of ids, positions and pictures are not of that kind.
+If each half of a key covers half of the inputs (`Records.has_halves`), a corrected record can be
+found by the other half. Keys that come from ids, positions or pictures are not of that kind.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Identifies records by hashes, and finds the *units*: the sets of records that must not be split
-between training and evaluation.
+"""Identifies records by their digests, and joins them into units.
 
 Rules kept here:
 - a record is identified by its inputs. Its target, its row number, and columns that the model does
   not see may change;
-- a unit has all records with equal inputs, all records of one group (one person), and all groups
-  that share a record;
+- a unit has all records with equal inputs, all records of one group, and all groups that share a
+  record;
 - exception: if the inputs have so few values that different people often have the same ones (age,
   sex, smoker), equal rows are no copies, and get different keys. Otherwise the held-out records
   would only have combinations that the model has never seen, unlike real new records.
@@ -113,7 +112,7 @@ class Records:
 
 @dataclass(frozen=True, slots=True)
 class Units:
-    """The sets of records that stay together."""
+    """The units of n records."""
 
     keys: Digests  # a hash for each unit, which decides whether it is held out
     # The index of each record's unit; None if each record is a unit.

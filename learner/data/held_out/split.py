@@ -1,10 +1,7 @@
-"""Decides each record's *side*: training, held out, or unused. `learner.data.loading` calls
-`split`.
+"""Decides each record's side, so that a run never holds out a record that it has trained on.
 
-An owner may add, correct or reorder records while a run goes on. A held-out record must still never
-be one that was trained on. So the run stores a `History`: each record's side, and hashes by which
-the record is recognised later (`keys` of its inputs, `groups` of its person's id, `names` of its
-picture's file). If that guarantee is lost, the history keeps a warning, its `doubt`.
+An owner may add, correct or reorder records while a run goes on, so the run stores a `History`. If
+the guarantee is lost, the history keeps a warning, its `doubt`.
 
 Two hashes of the whole data set answer two questions:
 - can the stored sides be used as they are? Yes, while `reading` is the same: the hash of the
@@ -12,11 +9,10 @@ Two hashes of the whole data set answer two questions:
 - must the owner be told of a change? Yes, if `fingerprint` differs: the hash of the records with
   their sides, in any order.
 
-A *unit* is a set of records that stay on one side, such as one patient's records.
 `units.for_records(units.having(mask))` extends a mask of records to their whole units.
 
 Rules kept here:
-- a record that a run has trained on is never held out in that run, or in a run that continues it;
+- the guarantee also holds for a run that continues another;
 - a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
   (`changes`);
 - peers that share a data set must train on the same records, so only the job decides their split:
@@ -78,7 +74,7 @@ class Wanted:
     most: float  # the maximum number of records to hold out
     seed: int
     by_record: bool  # whether to draw by the records' hashes, not by row number and `seed`
-    is_private: bool = False  # a peer's own data, in a job with differential privacy
+    is_private: bool = False  # a peer's own data, in a private job
 
     @property
     def share(self) -> float:
@@ -87,7 +83,7 @@ class Wanted:
         """
         count = len(self.strata)
         if self.is_private:
-            # One more record should not change the share, so use the next higher power of two.
+            # One more record should not change the fraction, so use the next higher power of two.
             count = 1 << count.bit_length()
         return min(self.holdout, self.most / count)
 
@@ -103,9 +99,8 @@ class Split:
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
-    """Split the records. `past` is what the run has stored: a history, or only its *summary*,
-    which lacks the records' hashes. It is None outside a run. Raises LearnerError (data) if nothing
-    can be held out."""
+    """Split the records. `past` is what the run has stored, or None outside a run. Raises
+    LearnerError (data) if nothing can be held out."""
     # 1. Prepare the records. Equal records normally form one unit, because they are copies. But if
     # different people often have equal inputs (age, sex, smoker), `counted` numbers the equal
     # records, which gives them different keys. A run keeps the choice that it has stored.
@@ -114,7 +109,6 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     if is_counted:
         records = records.counted(wanted.is_test)
     units = units_of(records)
-    # True for a run on this peer's own data, as opposed to a data set that all peers share.
     is_own_data = past is not None and not past.is_shared
     # The held-out mask, if the source or the job alone decides it. Otherwise it is None.
     fixed_held_out = wanted.is_test
