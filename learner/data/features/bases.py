@@ -1,9 +1,7 @@
-"""Chooses how a job's *base*, a pretrained encoder, turns the data into model inputs, and checks
-that the base suits the data.
+"""Chooses how a job's base turns the data into inputs, and checks that it suits the data.
 
-The result is an `Encoding`. If the base stays frozen, it is `Frozen`, which computes the base's
-features once and caches them. If the base is fine-tuned, it is `Prepared`, which only tokenizes
-texts or resizes pictures. A base is *pinned* when the job has the hashes of its files.
+If the base stays frozen, `Frozen` computes its features once and caches them. If it is fine-tuned,
+`Prepared` only tokenizes texts or resizes pictures.
 """
 
 from __future__ import annotations

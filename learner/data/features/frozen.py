@@ -1,23 +1,13 @@
-"""Computes and caches the features that a frozen pretrained encoder (the *base*) gives for pictures
-or texts. The features are the inputs of the *head*, the small model that is trained.
-
-Three hashes describe a record:
-- its *key* is a hash of its content, under which its features are cached;
-- its *stamp* is quick to compute, and changes whenever the content may have changed;
-- a picture's *mark* is a hash of its pixels, which decides whether it is held out.
+"""Computes and caches the features of a frozen base, which are the inputs of the head.
 
 The cache (`Store`) maps stamps to keys, and keys to *values*: a record's features followed by its
-mark, as bytes. A *record* is one picture or text. *Held-out* records are used for evaluation only.
-An `Encoding` is the interface through which the readers of data turn pictures and texts into
-features. A `Look` has the job's settings for decoding pictures. In a message, `page=` is the
-wording for the web UI.
+pixel hash, as bytes.
 
 Rules kept here:
 - the base is loaded only if a record is new, and is freed afterwards;
 - a picture's key is the SHA-256 of its file. The file is read again only if its path, size or times
   have changed;
-- each of PyTorch's threads decodes one picture at a time;
-- a picture's mark does not depend on the base, so neither does the held-out split.
+- each of PyTorch's threads decodes one picture at a time.
 """
 
 from __future__ import annotations
@@ -64,8 +54,8 @@ OF_REDUCED = b"\xfd"
 # The amount that is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
-# A cached value is the features, followed by the mark. The mark is computed at MARK_SIZE, so that
-# copies of a picture with other metadata get the same mark, and are held out together.
+# The pixel hash is computed at MARK_SIZE, so that copies of a picture with other metadata get the
+# same one, and are held out together.
 MARK_BYTES = 8
 MARK_SIZE = (64, 64)
 SETTLED_S = 2.0  # a file that changed this recently may change again without getting new times
@@ -76,8 +66,8 @@ class Kind:
     """The functions that identify and encode either pictures or texts, each by its index."""
 
     count: int
-    stamp: Callable[[int], bytes]  # Quick to compute.
-    key: Callable[[int], bytes]  # A digest of the content.
+    stamp: Callable[[int], bytes]
+    key: Callable[[int], bytes]
     batches: Callable[[list[int]], Iterator[list[int]]]  # Splits indices into batches.
     # The values to store for a batch, without those of damaged records.
     values: Callable[[Encoder, list[int]], dict[int, bytes]]
@@ -102,7 +92,7 @@ class Frozen:
 
         If `singly` is true, each text is encoded by itself. In a batch, the longest text decides
         the padding of all texts, and that changes the features of some bases, such as ConvBERT.
-        `is_whole` is true if the job's version of the preprocessing lets the encoder read whole
+        `is_whole` is true if the job's version of the preparation lets the encoder read whole
         records.
         """
         self._singly = singly
@@ -119,11 +109,11 @@ class Frozen:
         self.notes: list[Message | str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return the features of the pictures, [n, width], and their marks, uint64 [n]. Raises
-        LearnerError after all pictures were tried, if some are damaged.
+        """Return the features of the pictures, [n, width], and their pixel hashes, uint64 [n].
+        Raises LearnerError after all pictures were tried, if some are damaged.
         """
         damaged: dict[Path, PictureDamaged] = {}
-        # Newer versions of the preprocessing decode a JPEG at a reduced size. That gives other
+        # Newer versions of the preparation decode a JPEG at a reduced size. That gives other
         # features, so these need other stamps and keys.
         may_reduce = least_side(look.preparation) > 0
         reduced = OF_REDUCED if may_reduce else b""
@@ -157,7 +147,7 @@ class Frozen:
         return rows.inputs, marks
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
-        """Return the features of each text. A text's key is also its stamp, and its mark is 0."""
+        """Return the features of each text. Its key is also its stamp, and its pixel hash is 0."""
         # For each batch: how many of its texts are longer than the base's limit of tokens.
         cuts: list[Cut] = []
 
@@ -194,8 +184,8 @@ class Frozen:
         return map(rows.row, range(len(texts)))
 
     def _rows(self, kind: Kind, costs: Any = None) -> tuple[Rows, Any]:
-        """Return the features of all records, and their marks, uint64 [n]. `costs`, int64 [n],
-        estimates the work for each record; by default all are equal."""
+        """Return the features of all records, and their pixel hashes, uint64 [n]. `costs`,
+        int64 [n], estimates the work for each record; by default all are equal."""
         with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
@@ -310,15 +300,15 @@ class Frozen:
 
 
 class Unseen:
-    """An `Encoding` that runs no base. It gives pictures the same marks as `Frozen`, and so the
-    same split, but all features are 0.
+    """An `Encoding` that runs no base. It gives pictures the same pixel hashes as `Frozen`, and so
+    the same split, but all features are 0.
     """
 
     width = 1
     notes = ()
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return one zero as each picture's features, and the marks, uint64 [n]."""
+        """Return one zero as each picture's features, and the pixel hashes, uint64 [n]."""
         marks = []
         for file, outcome in zip(files, marked(files, look), strict=True):
             if isinstance(outcome, PictureDamaged):
@@ -373,14 +363,14 @@ def _key(file: Path, look: Look) -> bytes:
 def marked(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
-    """Decode each picture for a base whose input is `side` pixels wide, and compute its mark."""
+    """Decode each picture for a base whose input is `side` pixels wide, and hash its pixels."""
     # The side to which decoding may shrink a large JPEG; 0 in versions that never shrink.
     default_side = least_side(look.preparation)
     for file, picture in zip(files, look.each_seen(files, side), strict=True):
         if isinstance(picture, PictureDamaged):
             yield picture
             continue
-        # The mark must not depend on the base. If this base needs larger pictures than the default,
+        # The hash must not depend on the base. If this base needs larger pictures than the default,
         # and the default decoding might shrink this picture, decode it again in the default way.
         may_be_smaller = 0 < default_side < side and min(picture.size) >= 2 * default_side
         (at_default_side,) = look.each_seen([file]) if may_be_smaller else [picture]

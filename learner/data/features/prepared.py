@@ -1,10 +1,8 @@
-"""Makes the inputs for a network that fine-tunes a pretrained encoder (the *base*): resized
-pictures, or the tokens of texts.
+"""Makes the inputs for a base that is fine-tuned: resized pictures, or the tokens of texts.
 
 Pictures stay on disk, and are decoded again in each epoch, because at the base's size they are too
-large to keep in memory. Each picture also gets a *mark*, a hash of its pixels that decides whether
-it is held out. The marks are the same as with a frozen base (`frozen`), so the same pictures are
-held out.
+large to keep in memory. Their pixel hashes are the same as with a frozen base, so the same pictures
+are held out.
 """
 
 from __future__ import annotations
@@ -30,9 +28,7 @@ TEXTS_AT_ONCE = 1024
 
 
 class Prepared:
-    """Turns a data set's pictures or texts into the base's inputs (an `Encoding`), and does not run
-    the base. `report` is called with the pictures done, their total, and the seconds left.
-    """
+    """An `Encoding` that does not run the base. `report` is called with the progress."""
 
     width = tuned.TOKENS  # the length to which each text is cut or padded
 
@@ -42,8 +38,8 @@ class Prepared:
         self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return a reader of the prepared pictures, and their marks, uint64 [n]. `look` has the
-        job's settings for decoding. Each picture is decoded once here, to compute its mark.
+        """Return a reader of the prepared pictures, and their pixel hashes, uint64 [n]. For these,
+        each picture is decoded once here.
         """
         marks = numpy.zeros(len(files), numpy.uint64)
         damaged = []
@@ -73,11 +69,9 @@ class Prepared:
 
 
 class PreparedPictures:
-    """Stands in for a tensor of pictures, float32 [n, channels, height, width], and decodes each
-    batch when it is read (a `Reader`).
-    """
+    """A reader of pictures, float32 [n, channels, height, width], which decodes each batch."""
 
-    thread_safe = True  # several threads may read at the same time
+    thread_safe = True
 
     def __init__(self, encoder: Encoder, files: Sequence[Path], look: Look) -> None:
         self._encoder = encoder

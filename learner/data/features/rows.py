@@ -1,6 +1,4 @@
-"""Holds the features that a pretrained encoder has computed for all records of a data set. Small
-data sets are in memory; large data sets are in a temporary file.
-"""
+"""Holds the features of all records: in memory or, for a large data set, in a temporary file."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""The caller's settings for running a *base*, the pretrained encoder that computes a job's
-features: its folder, its device, and how progress is reported.
-"""
+"""The caller's settings for running a base: its folder, its device and reports of progress."""
 
 from __future__ import annotations
 

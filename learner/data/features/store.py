@@ -1,9 +1,6 @@
-"""A cache on disk for the features that one pretrained encoder has computed. It is an SQLite file,
-which several processes may use at once. `learner.data.features.frozen` uses it.
+"""A cache of one base's features in an SQLite file, which several processes may use at once.
 
-A *value* is one record's features. Its *key* is a hash of the record's content. A *stamp* is a hash
-that is quick to compute; for a file, it covers the path, size and times. A *source* is one data
-set.
+A *value* is the bytes that `frozen` stores for one record. Several data sources may share the file.
 
 Rules kept here:
 - a checksum covers each key and value. A value with a wrong checksum counts as missing. A file that
@@ -100,7 +97,7 @@ class Store:
         return value
 
     def use(self, stamp: bytes, key: bytes, new: bytes | None = None) -> None:
-        """Record that the source uses the value of `key`. Pass the value as `new` to store it."""
+        """Note that the source uses the value of `key`. Pass the value as `new` to store it."""
         self._unseen_stamps.pop(stamp, None)
         self._unwritten_uses[stamp] = key
         if new is not None:
@@ -147,7 +144,7 @@ class Store:
         self._db = None
 
     def _rows(self, query: str, argument: bytes) -> list[Any]:
-        """Run a query. The result is empty after an error that `_guarded` only records."""
+        """Run a query. The result is empty after an error that `_guarded` does not raise."""
         rows = []
         with self._guarded():
             rows = self._opened().execute(query, (argument,)).fetchall()
@@ -172,7 +169,7 @@ class Store:
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
-        """Record harmless errors in `problem`. If the database is damaged, delete it and raise
+        """Note harmless errors in `problem`. If the database is damaged, delete it and raise
         Damaged.
         """
         try:
