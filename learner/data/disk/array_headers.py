@@ -1,8 +1,8 @@
 """Checks the headers of the arrays in an .npz file before any array is read. No torch.
 
 numpy first allocates the memory that a header claims, and only then checks whether the numbers are
-there. So a small damaged or hostile file could exhaust the memory. An .npz file is a zip archive; a
-*part* is one file in it, usually one array.
+there. So a small damaged or hostile file could exhaust the memory. An .npz file is a zip archive
+with one entry for each array.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ARRAY_BYTES = 1 << 30
 ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
 HEADER_BYTES = 1 << 14  # numpy refuses headers above 10,000
-# The parts with the inputs. If uncompressed, they can be mapped into memory instead of read.
+# The entries with the inputs. If uncompressed, they can be mapped into memory instead of read.
 MAY_STAY_ON_DISK = ("x.npy", "x_test.npy")
 # zipfile raises RuntimeError for a password, and for methods of compression that it lacks.
 OF_ZIP = (OSError, EOFError, RuntimeError, zipfile.BadZipFile, zlib.error)
@@ -111,7 +111,7 @@ def checked(path: Path) -> dict[str, Header]:
 
 
 def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int) -> Header | None:
-    """Read and check the header of a part. Return None if the part is not an array. Raises one of
+    """Read and check the header of an entry. Return None if it is not an array. Raises one of
     the exceptions in DAMAGED.
     """
     if part.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
@@ -125,8 +125,8 @@ def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int)
     read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0
     shape, is_fortran, dtype = read(start)
     is_stored = part.compress_type == zipfile.ZIP_STORED
-    # The archive's directory may claim a false size too. An uncompressed part cannot be larger than
-    # the archive.
+    # The archive's directory may claim a false size too. An uncompressed entry cannot be larger
+    # than the archive.
     part_bytes = min(part.file_size, archive_bytes) if is_stored else part.file_size
     stored_bytes = part_bytes - start.tell()  # without the header
     claimed_bytes = math.prod(shape) * dtype.itemsize

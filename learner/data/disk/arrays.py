@@ -1,8 +1,6 @@
 """Checks the arrays that a data source gives, and converts them to tensors.
 
-The *preparation* is the versioned preprocessing of the inputs; AS_SEEN is its version 2. `source`
-names the data source in error messages. `values` is an array, a tensor, or a *reader*: an object
-that reads samples from the disk on demand.
+`values` is an array, a tensor or a reader, and `source` names it in error messages.
 
 Rules kept here:
 - inputs become float32 [n, features] or [n, channels, height, width]; images without a channel axis

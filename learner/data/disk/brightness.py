@@ -1,9 +1,8 @@
-"""Compares the bit depth and the brightness of a data owner's pictures with what the job expects.
+"""Compares the bit depth and the brightness of an owner's pictures with what the job expects.
 
 Pictures that are much darker or brighter than at other peers were probably exported differently,
-and would harm the common model. *White* is the pixel value that the model sees as 1. The job states
-the usual brightness in `data.image_brightness`, as (mean, spread). A message's `page=` wording is
-for the browser page.
+and would harm the joint model. The job states the usual brightness in `data.image_brightness`, as
+(mean, spread).
 
 The measurements come from a sample. They only decide whether the peer trains, and never change a
 picture. So no record's inputs depend on another record.
@@ -31,8 +30,8 @@ from learner.job.proposal import BRIGHTNESS
 from learner.job.settings import Data
 
 SAMPLED = 100  # the number of pictures that are measured
-MIN_PICTURES = 5  # with fewer, the brightness of a site is not compared
-FAR = 3.0  # a site may differ from the job's brightness by so many times the job's spread
+MIN_PICTURES = 5  # with fewer, the brightness is not compared
+FAR = 3.0  # a peer may differ from the job's brightness by so many times the job's spread
 DARK = 1 / 4  # pictures are too dark if no pixel exceeds this fraction of white
 # The allowed fraction of pixels above white. A guess: more than markers and implants cover.
 CLIPPED = 0.05
@@ -43,8 +42,7 @@ DARK_COLOUR = Message(
 
 @dataclass(slots=True)
 class Survey:
-    """Measurements of a sample of pictures. Each list has one value for each
-    picture of its kind."""
+    """Measurements of a sample of pictures."""
 
     # The brightness of each picture as the model sees it, from 0 to 1.
     means: list[float] = field(default_factory=list)
@@ -52,14 +50,14 @@ class Survey:
     tops: list[float] = field(default_factory=list)
     # For the same pictures: the value that counts as white.
     whites: list[float] = field(default_factory=list)
-    # For the same pictures: the share of pixels above white.
+    # For the same pictures: the fraction of pixels above white.
     clipped: list[float] = field(default_factory=list)
     # The highest value of each picture in 16-bit colour, from 0 to 1.
     colour_tops: list[float] = field(default_factory=list)
 
     @property
     def clipped_share(self) -> float:
-        """The share of pixels above white, in the pictures with more than 8 bits."""
+        """The fraction of pixels above white, in the pictures with more than 8 bits."""
         return statistics.fmean(self.clipped or [0.0])
 
     @property
@@ -146,8 +144,8 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
     """Whether a `difference` stops the peer from training. It does not for jobs with an older
-    version of the preprocessing, or if the owner has confirmed the brightness. The owner does
-    that by setting its factor to 1 in `own`, the owner's settings for reading the data.
+    version of the preparation, or if the owner has confirmed the brightness with a factor of 1 in
+    the settings `own`.
     """
     return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 

@@ -1,5 +1,4 @@
-"""The interface through which the readers of pictures and tables use a job's *base*: a pretrained
-encoder.
+"""The interface through which the code that reads pictures and tables uses a job's base.
 
 An *encoding* turns pictures or texts into the inputs of the model that is trained. These inputs are
 the base's features if the base is frozen, and tokens or resized pictures if it is fine-tuned.

@@ -1,19 +1,10 @@
-"""Reads a folder of images that has one sub-folder for each class, like torchvision's ImageFolder.
+"""Reads a folder of images with one sub-folder for each class, like torchvision's ImageFolder.
 
-The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
-*preparation* is the versioned preprocessing. Version 1 (AS_STORED) takes pixels as they are stored.
-Version 2 (UNNAMED, for a job that names none) turns pictures upright and scales them by their bit
-depth. Version 3 (BY_RECORD) also converts colour profiles and transparency; for later ones, see
-`gossipd.inputs.preparation`. Old versions must keep giving the same inputs, because trained models
-depend on them.
+Version 1 of the preparation takes pixels as they are stored. Version 2 turns pictures upright and
+scales them by their bit depth. Version 3 also converts colour profiles and transparency. Old
+versions must keep giving the same inputs, because trained models depend on them.
 
-A *group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
-*reader* that decodes images on demand. In a message, `page=` is the wording for the web UI.
-
-Rules kept here:
-- the class names may come from the job's author, and must not lead out of the folder;
-- `listing` says which files are used, and counts the others;
-- `gossipd.inputs.pictures` decodes and resizes each image.
+`listing` says which files are used, and `gossipd.inputs.pictures` decodes and resizes each image.
 """
 
 from __future__ import annotations
@@ -62,7 +53,7 @@ AS_STORED_COLOURS = Message(
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """The images of one part."""
+    """The training images, or the test images."""
 
     folder: Path  # the folder that has the class folders
     paths: Sequence[Path]
@@ -90,7 +81,7 @@ class Contents:
     """The files that were found in a folder."""
 
     parts: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
-    images: tuple[dict[str, list[Path]], ...]  # for each part: the images by class name
+    images: tuple[dict[str, list[Path]], ...]  # for each of these: the images by class name
     ids: Mapping[Path, Ids]  # the ids in the headers of DICOM files
     left_out: LeftOut  # the files that are not used, with the reasons
 
@@ -101,7 +92,7 @@ class Contents:
 
     @property
     def files(self) -> tuple[Files, ...]:
-        """The images of each part."""
+        """The training images, and perhaps the test images."""
         return tuple(
             Files(part, [file for files in classes.values() for file in files], self.ids)
             for part, classes in zip(self.parts, self.images, strict=True)
@@ -109,7 +100,7 @@ class Contents:
 
     @property
     def paths(self) -> list[Path]:
-        """The images of all parts."""
+        """All images."""
         return [file for *_, files in self for file in files]
 
     def refusal(self, message: Message | str) -> LearnerError:
@@ -173,9 +164,9 @@ class Look:
 
 
 class ImageFiles:
-    """A reader: it stands in for a tensor of images, and decodes them when they are needed."""
+    """A reader that decodes images when they are needed."""
 
-    thread_safe = True  # several threads may call `read` at the same time
+    thread_safe = True
 
     def __init__(self, files: Sequence[Path], look: Look) -> None:
         self._files = files
@@ -265,12 +256,8 @@ def read(
     # One pair (files, labels) for training, and a second one if there is a test folder.
     labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
     training, y = labelled[0]
-    # Test a sample of the training images for whether the preparation's version changes their
-    # pixels.
     sampled_files = training.paths[:: len(training.paths) // SAMPLED + 1] if decode else ()
     has_converted_colours = any(map(pictures.has_converted_colours, sampled_files))
-    # With `decode`, the pixels are read now if they fit into the memory. Otherwise they are read on
-    # demand.
     load_images = _images if decode else ImageFiles
     x, *x_test = (load_images(part.paths, look) for part, _ in labelled)
     notes = content.left_out.notes()
@@ -298,8 +285,7 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
         named = [_class_folders(part, preparation) for part in parts]
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
-    # List the class folders of all parts in one call, and then sort the result by part and class
-    # again.
+    # List all class folders in one call, and then sort the result by split folder and class again.
     folders = [folder for classes in named for folder in classes.values()]
     listing = listed(path, folders, preparation=preparation, white=white)
     of_folder = dict(zip(folders, listing.pictures, strict=True))
@@ -310,7 +296,7 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
 
 
 def groups_in(parts: Sequence[Files], patterns: Sequence[str]) -> Groups:
-    """The groups of the images of all parts, by the `patterns` of `data.groups` and by DICOM."""
+    """The group of records of each image, by the `patterns` of `data.groups` and by DICOM."""
     paths = [path for part in parts for path in part.below_classes()]
     headers = [part.ids.get(path) for part in parts for path in part.paths]
     return groups_of(paths, headers, patterns)
@@ -381,7 +367,7 @@ def _class_names(content: Contents) -> tuple[str, ...]:
 
 def _refuse_paths(names: tuple[str, ...]) -> None:
     """Raise LearnerError if a class name could lead out of the data folder. The names come from the
-    job's author, who is not trusted.
+    leader, who is not trusted.
     """
     invalid = [
         n for n in names if n in ("", ".", "..") or not n.isprintable() or {"/", "\\"} & set(n)
@@ -397,7 +383,7 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 def _labelled(
     content: Contents, part: int, names: tuple[str, ...], preparation: int
 ) -> tuple[Files, Tensor]:
-    """The images of a part, and y int64 [n]; a label is the index of the class in `names`."""
+    """The images of a split folder, and y int64 [n]: the index of each one's class in `names`."""
     import torch
 
     path = content.parts[part]

@@ -1,8 +1,6 @@
-"""Counts the files in a folder of pictures that are not used, and tells the owner why and what to
-do.
+"""Counts the unused files in a folder of pictures, and tells the owner why and what to do.
 
-`learner.data.disk.listing` adds each file with a *reason*, one of the messages below. Its *fate* is
-NOT_USED or IN_PART. A message's `page=` wording is for the browser page.
+`listing` adds each file with a *reason*, one of the messages below.
 
 The resulting notes go into logs and reports. A file's name may contain a patient's id, so only
 `with_names` and `reasons` show names, for the owner's terminal.
@@ -72,7 +70,7 @@ FOR_SCRIPTS = {
         ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
     ),
 }
-# The reason for each group of file extensions.
+# Each reason, with the file extensions to which it applies.
 BY_SUFFIX = {
     Message("raw camera files", "export them as JPEG or TIFF"): (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
@@ -121,8 +119,8 @@ class LeftOut:
         return lines
 
     def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
-        """Yield for each reason: FILE, FOLDER or LINK; the fate; the reason with example paths; and
-        the count.
+        """Yield for each reason: FILE, FOLDER or LINK; NOT_USED or IN_PART; the reason with example
+        paths; and the count.
         """
         for key, count in self._counts.most_common():
             what, fate, reason = key

@@ -1,4 +1,4 @@
-"""Runs the reader of a binary file format in a child process whose memory is limited.
+"""Reads a file in a binary format in a child process whose memory is limited.
 
 A few kilobytes of such a file, for example a workbook, can ask for any amount of memory. The
 libraries that read it abort their process if they get no memory, or if the file is damaged. Only a
@@ -28,7 +28,7 @@ from gossipd.launch import module_command
 from gossipd.messages import Message
 from gossipd.system import machine, processes
 
-# Exit codes of the reader's process.
+# Exit codes of the child.
 REFUSED = 3
 NO_MEMORY = 4
 
@@ -38,7 +38,7 @@ SETTINGS = {"RUST_BACKTRACE": "0", "PYTHONIOENCODING": "utf-8:replace", "OPENBLA
 
 
 class Refused(ValueError):
-    """The reader has refused the file. The message says why, and what to do."""
+    """The child has refused the file. The message says why, and what to do."""
 
 
 class ReaderFailed(Exception):

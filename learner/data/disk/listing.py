@@ -1,18 +1,11 @@
-"""Finds the pictures under a folder. Every file is either used, or counted with a reason in
-`left_out`.
+"""Finds the pictures in class folders. Each other file is counted with a reason (`left_out`).
 
-`learner.data.disk.folders` asks for the pictures of each class folder. The *preparation* is the
-versioned preprocessing of a job: AS_STORED is version 1, and BY_RECORD is version 3.
-
-A *link* is a symbolic link, and a file's *ending* is its extension. `reasons` has the messages that
-say why a file is not used; NO_MESSAGE is false, and means that there is no such reason. In a
-message, `page=` is the wording for the web UI. Elsewhere, a *page* is one of several pictures in a
-file, as in a TIFF.
+NO_MESSAGE is false in a condition, and means that there is no reason to leave a file out.
 
 Rules kept here:
-- which files are used depends on the version, because it decides which files are held out, and that
-  must not change for an existing job. Versions 1 and 2 select by file extension, and follow no link
-  to a folder. The unused files are counted for them too;
+- which files are used depends on the version of the preparation, because it decides which files are
+  held out, and that must not change for an existing job. Versions 1 and 2 select by the ending, and
+  follow no link to a folder. The unused files are counted for them too;
 - version 3 follows links, but never to a folder that contains the data or the link. A picture that
   several links lead to is used once, at its real path if that is among them;
 - only headers are read. A damaged picture stays in the list, so that the error names it when it is
@@ -38,7 +31,7 @@ from learner.data.disk.left_out import FILE, FOLDER, IN_PART, LINK, LeftOut
 # dot.
 SYSTEM_FOLDERS = ("__macosx", "@eadir", "$recycle.bin", "system volume information", "lost+found")
 SYSTEM_FILES = ("thumbs.db", "desktop.ini")
-# Formats that cannot have several pages, so they need not be opened here.
+# Formats that cannot hold several pictures, like the pages of a TIFF, and so need not be opened.
 ONE_PAGE = (".jpg", ".jpeg", ".jpe", ".jfif", ".bmp", ".ppm", ".pgm", ".pnm")
 # The default advice. It follows a sentence that names the setting `data.preparation`.
 NEWER_JOB = "submit the job with it"
@@ -76,8 +69,8 @@ def listed(
 ) -> Listing:
     """List the pictures in each of `folders`, which are `root` itself or are below it.
 
-    `white` is the pixel value that counts as white, or 0 for the default. `advice` says what to do
-    about pictures that only a newer version of the preparation reads.
+    `white` is 0 for the format's default. `advice` says what to do about pictures that only a newer
+    version of the preparation reads.
     """
     # Versions 1 and 2 choose their pictures here, by the ending alone. For them, the walk below
     # only counts the other files. From version 3 on, the walk chooses the pictures.
@@ -112,7 +105,7 @@ def listed(
         if entry.real not in used_real_paths:  # otherwise it is used through a link
             listing.left_out.add(entry.path, _why_outside_or_hidden(entry, parents))
     for files in listing.pictures:
-        # Compare the parts as strings, because Windows' paths ignore case.
+        # Compare the paths' components as strings, because Windows' paths ignore case.
         files.sort(key=lambda file: file.parts)
     return listing
 
@@ -208,8 +201,7 @@ def _why_outside_or_hidden(entry: _Entry, parents: set[Path]) -> Message:
         return reasons.HIDDEN
     if not is_picture(entry.path):
         return reasons.by_suffix(entry.path)
-    # The picture lies next to the class folders, or else somewhere outside the *parts*, which are
-    # the folders for training and testing.
+    # The picture lies next to the class folders, or else somewhere outside the split folders.
     return reasons.BESIDE_CLASSES if entry.path.parent in parents else reasons.BESIDE_PARTS
 
 

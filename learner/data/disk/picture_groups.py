@@ -1,12 +1,8 @@
-"""Finds the pictures that belong to the same patient, so that they are not split between training
-and evaluation.
+"""Finds each patient's pictures, so that they are not split between training and evaluation.
 
-Such pictures form a *group*. A group's id comes from a DICOM header, or from the path by a pattern
-in `data.groups`, such as "{group}/*" (`learner.job.name_patterns`). This module can also guess such
-a pattern. No id appears in a note for the owner.
-
-The *owner* is the person who runs the peer. *Held-out figures* are the metrics on the pictures that
-are not trained on. In a message, `page=` is the wording for the web UI.
+The id of such a group of records comes from a DICOM header, or from the path by a pattern in
+`data.groups`, such as "{group}/*" (`learner.job.name_patterns`). This module can also guess such a
+pattern. No id appears in a note for the owner.
 """
 
 from __future__ import annotations
@@ -31,8 +27,8 @@ PATTERNS = (
 )
 TRIED = 5000  # a pattern is first tried on this many pictures, as a folder may have millions
 MIN_IDS = 10  # fewer different ids probably name sources or kinds of pictures, not patients
-MOSTLY = 0.9  # this share of the pictures must have an id
-REPEATED = 0.9  # the number of ids may be at most this share of the number of pictures
+MOSTLY = 0.9  # this fraction of the pictures must have an id
+REPEATED = 0.9  # the number of ids may be at most this fraction of the number of pictures
 # What anonymising programs write for every patient.
 NO_ID = re.compile(
     r"[\W_0x]*|anon(ym(ous|i[sz]ed)?)?|unknown|none|null|n/?a|removed|de-?identified|patient ?id",

@@ -1,9 +1,8 @@
-"""Reads the owner's torch Dataset in worker processes, so that slow transforms do not delay
-training.
+"""Reads the owner's torch Dataset in worker processes, so slow transforms do not delay training.
 
 The owner names a *factory*, a function that returns the Dataset, as `package.module:name`. Each
 worker calls the factory to make its own copy. The samples are the same as without workers. The
-workers end with the *learner*, the process that trains.
+workers end with the learner.
 
 A sandboxed learner has no semaphores and no named shared memory, because /dev/shm also holds those
 of other programs. The pools and queues of `multiprocessing` need both, so this module gives each

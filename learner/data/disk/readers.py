@@ -1,10 +1,7 @@
-"""Defines `Reader`, the interface for samples that stay on disk and are read when they are needed.
-
-There are readers for a memory-mapped array and for a torch Dataset. The *preparation* is the
-versioned preprocessing of the inputs. `read_ahead` reads the next batches in the background.
+"""Defines the interface `Reader`, and readers for a memory-mapped array and a torch Dataset.
 
 Rules kept here:
-- data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger data sets have a `Reader`;
+- data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger data sets have a reader;
 - what a reader returns depends only on the samples and the epoch, so that training is deterministic
   and can continue from a checkpoint. With differential privacy, secret random numbers replace the
   epoch (`Epoch`).

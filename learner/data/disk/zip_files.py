@@ -1,5 +1,6 @@
-"""Opens a zip archive safely, so that a hostile file cannot exhaust the memory. .npz files and most
-workbooks are zip archives. No numpy.
+"""Opens a zip archive so that a hostile file cannot exhaust the memory. No numpy.
+
+.npz files and most workbooks are zip archives.
 """
 
 from __future__ import annotations
