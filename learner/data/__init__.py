@@ -1,4 +1,18 @@
-"""Data sets: reading, held-out split, partition among peers, batches."""
+"""Reads a peer's data, holds some records out, and gives the trainer its batches.
+
+Start at `dataset`, then read `loading` and `sources`. The folders `disk` and `tables` read files,
+`features` applies a base, and `held_out` decides the split.
+
+Terms, also of these folders:
+- A *source* says where the data are, such as `csv:PATH`. It may have its own test set.
+- A *sample* is a record as the model gets it: inputs x and a target y.
+- A *reader* stands in for a tensor that is too large for memory, and reads samples on demand.
+- A *group* is always a group of records, and a *note* is a remark or warning for the owner.
+- A *partition* divides one data set into parts, to simulate non-IID data.
+- `own` has the owner's private settings for reading the data (`OwnTable`).
+
+The versions of the preparation have names, such as BY_RECORD (`gossipd.inputs.preparation`).
+"""
 
 from typing import Any
 

@@ -1,5 +1,4 @@
-"""Data augmentation: random changes of training images (`data.augment`), so that a model learns
-more from few images.
+"""Random changes of training images (`data.augment`), so that a model learns more from few.
 
 Rules kept here:
 - the changes depend only on the job's seed, the epoch and the sample, so training is reproducible.

@@ -1,8 +1,7 @@
 """Iterators that give one peer's trainer the sample indices of each batch.
 
-`Batches` can be saved in a checkpoint and restored. `SecretBatches` is for secure aggregation,
-where other peers must not be able to predict the batches. `copy` lets a background reader look
-ahead at the coming batches (`read_ahead`).
+`Batches` can be saved in a checkpoint and restored. `SecretBatches` is for secure aggregation. Both
+have `copy`, with which `read_ahead` looks at the coming batches.
 """
 
 from __future__ import annotations

@@ -1,22 +1,17 @@
-"""Computes how many samples of each class each peer gets, for the partition `ratios`.
+"""Computes how many samples of each class each part gets, for the partition `ratios`.
 
-A *partition* divides one data set into *parts*, one for each peer, to simulate non-IID data. With
-`ratios`, the job gives each part's size and class ratios. This module only computes the counts;
-`learner.data.splits` draws the samples.
-
-Theory of operation. Part p of size s_p requests s_p · r_pc samples of class c, where the row r_p
-sums to 1. These numbers are rounded by the largest remainder method. If a class then has too few
-samples, roundings are moved to other classes along an alternating path through the parts. Every
-count is the floor or the ceiling of the requested number. Such a rounding exists if the classes
-have enough samples for the unrounded numbers (a flow with integer bounds has an integer solution;
-Cox 1987, "controlled rounding").
+Theory of operation. The job gives each part's size and class ratios. Part p of size s_p requests
+s_p · r_pc samples of class c, where the row r_p sums to 1. These numbers are rounded by the largest
+remainder method. If a class then has too few samples, roundings are moved to other classes along an
+alternating path through the parts. Every count is the floor or the ceiling of the requested number.
+Such a rounding exists if the classes have enough samples for the unrounded numbers (a flow with
+integer bounds has an integer solution; Cox 1987, "controlled rounding").
 
 For example, two parts each request 1.5 samples of class A and 1.5 of class B, and each class has 3
 samples. Both parts first round A up and B down, which needs 4 samples of A. So one part moves its
 rounding to B. The counts are then (1, 2) and (2, 1).
 
-Overlapping parts do not compete for samples, so each part is rounded by itself. No class is too
-small then, because its samples can be repeated.
+Overlapping parts do not compete for samples, so each part is rounded by itself.
 
 Arithmetic is exact (fractions), so that all machines round alike.
 """
@@ -90,7 +85,7 @@ def allocate_overlapping(
 def _request(
     classes: int, ratios: Sequence[Sequence[float]], fractions: Sequence[float]
 ) -> tuple[Rows, list[Fraction]]:
-    """The class shares of each part, which sum to 1, and its fraction of all samples."""
+    """The class proportions of each part, which sum to 1, and its fraction of all samples."""
     if len(ratios[0]) < classes:
         raise LearnerError(
             "data",

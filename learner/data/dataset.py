@@ -1,16 +1,10 @@
-"""Defines `Dataset`, a peer's checked data split into training and held-out samples, and the
-functions that load it.
-
-A *source* names where the data are, such as `csv:PATH`. A *run* is one training of a job; it stores
-its split as a *history*, and `Past` is what a run's folder says about that split. The *preparation*
-is the versioned preprocessing of the inputs. A *base* is a pretrained encoder. A *group* is the
-records of one person.
+"""Defines `Dataset`, a peer's checked training and held-out samples, and loads it.
 
 Rules kept here:
 - all sources give the same `Dataset`; `sources` reads them, and `loading` splits them;
-- the readers of files are imported only when there is something to read, so that a job for the
-  owner's own training script does not load them;
-- inputs are in memory, or behind a `Reader` if they are too large; targets are always in memory;
+- the code that reads files is imported only when there is something to read, so that a script's
+  job does not load it;
+- inputs are in memory, or behind a reader if they are too large; targets are always in memory;
 - unusable data are refused with the reason before a model is built. Data that stay on disk are
   checked when they are read;
 - peers with the same data set never train on each other's test samples, and a run never holds out
@@ -105,13 +99,11 @@ class Dataset:
     """For each input column of a table: its empty cells in training rows, and in held-out rows."""
     rows_without_target: int = 0  # the rows of a table that were dropped for lack of a target
     base: Base | None = None
-    """The pretrained base that has made the inputs of pictures or texts."""
+    """The base that has made the inputs of pictures or texts."""
     bases_dir: str = ""
     """The folder in which the base is stored; '' for the current user's folder."""
     site: str = ""
-    """The study site (data owner) of these records, if it has its own intercept or baseline hazard;
-    else ''.
-    """
+    """The site of these records, if it has its own intercept or baseline hazard; else ''."""
     site_without_intercept: str = ""
     """The site's name, if it has too few records for the intercept that the job gives it; else
     ''.
@@ -167,7 +159,7 @@ def load(
 
     - `source_override`: this peer's own source; '' for the job's source.
     - `data_dir`: where torchvision stores data sets.
-    - `own`: the owner's settings for reading a table.
+    - `own`: the owner's settings for reading a table or a folder.
     - `run`: the checkpoint folder of a run whose split to use. It is only read.
     """
     return load_for_run(data, source_override, data_dir, seed, own, _past(run, source_override))[0]
@@ -242,8 +234,9 @@ def load_for_run(
     *,
     is_private: bool = False,
 ) -> tuple[Dataset, History | None]:
-    """Like `load`, but keep the split in `past`, which is None outside a run. Also return the
-    history that the run must store, or None for built-in data, which never change.
+    """Like `load`, but keep the run's stored split, `past`, which is None outside a run. Also
+    return the history of the split, which the run must store, or None for built-in data, which
+    never change.
     """
     source = source_override or data.source
     if source == "none":  # a job without data gets an empty data set

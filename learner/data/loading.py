@@ -1,18 +1,7 @@
-"""Reads a data source, checks its samples, and splits them into a `Dataset` of training and
-held-out samples.
+"""Reads a data source, checks its samples, and splits them into a `Dataset`.
 
-A *part* here is the samples as the source gives them: the main samples, and perhaps a separate test
-set. A record's *side* is training, held out or unused. `Past` and `History` are the split that a
-*run* (one training of a job) has stored. The *preparation* is the versioned preprocessing, and a
-*group* is the records of one person.
-
-This module needs the readers of all kinds of files, so `dataset` imports it only when there are
-data.
-
-*Held-out* samples are used for evaluation only. `Raw` is what the source gives. `Records` are
-hashes by which samples are recognized in a later reading, so that each stays on its side. `own` has
-the owner's settings for a table, and `encoding` applies a pretrained encoder. A *private* job has
-differential privacy.
+This module imports the code for all kinds of files, so `dataset` imports it only when there are
+data. `held_out` explains the split and its terms.
 """
 
 from __future__ import annotations
@@ -50,7 +39,8 @@ from learner.job.data_sources import BUILT_IN, OWN
 # other commands wait. With this many, the standard error of an accuracy is at most half a percent.
 HELD_OUT_ON_DISK = 10_000
 
-Part = tuple[Inputs, Tensor]  # x and y
+# x and y. A source gives its main samples, and perhaps a second set of test samples.
+Part = tuple[Inputs, Tensor]
 
 
 def read_and_split(
@@ -190,8 +180,7 @@ def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs,
 def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """Add to the data set what follows from the split: groups, fingerprint, missing values."""
     sides = outcome.history.sides
-    # A *unit* is what the split keeps together: a group, or a single record.
-    units = outcome.units
+    units = outcome.units  # what the split keeps together: groups, or single records
     is_training = sides == TRAINING
     is_held_out = sides == HELD_OUT
     train_groups, test_groups = [
@@ -203,12 +192,10 @@ def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.
         dataset,
         train_groups=train_groups,
         test_groups=test_groups,
-        # The half of the held-out samples on which the best model is chosen.
         choosing=choosing(dataset.y_test, torch.from_numpy(held_out_unit_keys), task),
         held_out_by=outcome.history.held_out_by,
         fingerprint=outcome.history.shown_fingerprint,
         changed=outcome.changed,
-        # For each column of a table: its empty cells in (training rows, held-out rows).
         missing={
             name: (int(is_training[rows].sum()), int(is_held_out[rows].sum()))
             for name, rows in raw.empty.items()
@@ -225,8 +212,9 @@ def _dataset(
     names: tuple[str, ...],
     seed: int,
 ) -> Dataset:
-    """Build the data set from the samples on each side. `names` are the names of the classes. Only
-    the training samples are augmented. Raises LearnerError (data).
+    """Build the data set. `sides` says for each sample whether it is for training, held out or
+    unused, and `names` are the classes. Only training samples are augmented. Raises LearnerError
+    (data).
     """
     x, y, x_test, y_test = _sides(parts, sides)
     if x.shape[1:] != x_test.shape[1:]:

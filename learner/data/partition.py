@@ -1,9 +1,8 @@
-"""Divides a data set that every peer has into *parts*, one for each peer, for example to simulate
-non-IID data. The job's section [partition] chooses the *kind* of division. A *group* is the records
-of one person.
+"""Divides a data set that every peer has into parts, as the job's section [partition] says.
 
 Rules kept here:
-- pure functions of labels, settings and seed: all peers compute the same parts, without messages;
+- the parts depend only on labels, settings and seed, so all peers compute the same parts without
+  messages;
 - each sample is in exactly one part, except for kinds that can leave samples out. With
   `partition.overlap` it may be in several parts, and several times in one;
 - only training samples are dealt out, so no part has a held-out one;

@@ -1,9 +1,9 @@
-"""Batches for training with differential privacy: each record is in a batch with the same
-probability, independently of all others (Poisson sampling), as the computation of ε assumes.
+"""Batches for a private job, drawn by Poisson sampling, as the computation of ε assumes.
 
 Rules kept here:
+- each record is in a batch with the same probability, independently of all others. So a batch may
+  be empty;
 - the batches are never stored, so a resumed learner draws other batches;
-- a batch may be empty;
 - on a live peer, each record of each batch gets a new *secret*: a random number that seeds its data
   augmentation.
 """
@@ -82,8 +82,8 @@ class PoissonBatches:
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Return no state: the order of private batches is never stored."""
+        """Return no state: private batches are never stored."""
         return {}
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """No-op: the order of private batches is never stored."""
+        """No-op: there is no state."""

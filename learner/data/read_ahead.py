@@ -1,7 +1,4 @@
-"""Reads the next batches from disk in background threads, while the trainer computes on the current
-batch.
-
-A `Reader` gives samples that are not in memory, and `Batches` gives the indices of each batch.
+"""Reads the next batches from disk in background threads, while the trainer computes.
 
 Rules kept here:
 - reading ahead changes nothing but the speed. It uses a copy of the peer's `Batches`; the original

@@ -1,15 +1,8 @@
-"""Reads data sets, with one function for each kind of *source*: built-in data, .npz files, tables,
-folders of images, and the owner's own code.
+"""Reads each kind of source: built-in data, .npz files, tables, folders and the owner's code.
 
-`learner.data.loading` calls `read`, and then holds some samples out for evaluation. That split must
-keep the samples of one person (a *group*) together, and must recognize a sample after the data have
-changed. So a source may also give `Records`: hashes (*digests*) of each sample and of its group.
-
-The *preparation* is the versioned preprocessing of the inputs. A *base* is a pretrained encoder,
-and an `Encoding` applies it. A *reader* stands in for an array that is too large for memory, and
-reads samples when they are needed. A `Look` says how a picture is decoded: its size and its
-colours. *Notes* are warnings for the peer's owner. A message's `page=` wording is for the browser
-page.
+`loading` calls `read`, and then holds some samples out. That split must keep each group together,
+and must recognize a sample after the data have changed. So a source may also give `Records`: the
+digests of each sample and of its group.
 
 Rules kept here:
 - no function here chooses samples to hold out, but a source's own test set is passed on;
@@ -119,9 +112,8 @@ def read(
 ) -> Raw:
     """Read the arrays of `source` (see `job.Data.source`). Raises LearnerError.
 
-    `seed` is for the random transforms of a torch Dataset. `own` has the owner's settings for a
-    table. If `identify` is true, a Dataset may be read whole, to hash its samples. `encoding`
-    applies the job's base to a folder or a table.
+    `seed` is for the random transforms of a torch Dataset. If `identify` is true, a Dataset may be
+    read whole, to hash its samples. `encoding` applies the job's base to a folder or a table.
     """
     kind, _, path = source.partition(":")
     preparation = data.preparation or UNNAMED
@@ -193,7 +185,7 @@ def _encoded(
     """Return the inputs of the training and the test images, and the values that identify them.
     Features cannot identify an image, because their last digits differ between machines."""
     # `parts` has the training files, and perhaps the test files. Encode them together, and split
-    # the result afterwards. A *mark* is a 64-bit hash of a picture's pixels.
+    # the result afterwards.
     x, marks = encoding.pictures([file for part in parts for file in part.paths], look)
     identifying = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
     if len(parts) == 1:
@@ -405,7 +397,6 @@ def _datasets(
                 preparation=preparation,
             )
         x_and_y += [x, reader.targets()]
-    # Compute the digests that identify the samples, if the caller wants them.
     pairs = zip(datasets, readers, strict=True) if identify else ()
     records_and_notes = [
         of_sources.of_dataset(dataset, reader, reference) for dataset, reader in pairs

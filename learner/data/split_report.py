@@ -1,11 +1,7 @@
-"""Reports how a data set is divided among the peers: the samples of each class in each *part*, as a
-table, JSON or a chart.
+"""Reports the samples of each class in each part of a partition, as a table, JSON or a chart.
 
 Parts are numbered as for the option `--part`: 1/5 is the first of five. matplotlib is imported only
 to draw.
-
-A *partition* divides one data set into parts, one for each peer. A *label* is the number of a
-class. Parts *overlap* if a sample may be in several of them.
 """
 
 from __future__ import annotations
@@ -24,10 +20,10 @@ from learner.errors import LearnerError
 
 Counts = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.int64]]
 
-# With more classes the table shows only each part's largest class, and the figure is a heat map
+# With more classes the table shows only each part's largest class, and the chart is a heat map
 # instead of stacked bars.
 LISTED_CLASSES = 20
-# Longer class names are shortened in the table's columns and in the figure's legend.
+# Longer class names are shortened in the table's columns and in the chart's legend.
 COLUMN_WIDTH = 9
 LEGEND_WIDTH = 24
 
@@ -61,7 +57,7 @@ class SplitReport:
         whole = torch.bincount(labels, minlength=max(classes, len(class_names)))
         rows = [torch.bincount(labels[part], minlength=len(whole)) for part in parts]
         counts = torch.stack(rows).numpy()
-        # For each sample: the number of parts that have it.
+        # For each sample: the number of parts that have it. It exceeds 1 only if parts overlap.
         parts_with_sample = torch.cat([torch.unique(part) for part in parts]).bincount(
             minlength=len(labels)
         )
@@ -125,7 +121,7 @@ class SplitReport:
         return "\n".join([*self._summary(), *lines])
 
     def plot(self, path: Path | str) -> None:
-        """Draw a figure into a file; its suffix determines the format.
+        """Draw a chart into a file; its suffix determines the format.
 
         Raises LearnerError: (job) without matplotlib; (disk) for a file that cannot be written.
         """

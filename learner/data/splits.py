@@ -1,13 +1,12 @@
-"""Implements the two kinds of partition in which the job lists the classes of each part.
-`gossipd.splits` has the other kinds.
+"""The two kinds of partition in which the job lists the classes of each part.
 
-A *partition* divides one data set into *parts*, one for each peer, to simulate non-IID data.
+`gossipd.splits` has the other kinds.
 
 Rules kept here:
 - both functions are a `partition.Rule`: they map labels, int64 [n], to the sample indices of each
   part, in any order;
-- a sample is in at most one part, except in `ratios` with overlap. `ratios`, and `classes` with
-  drop_rest, can leave samples out;
+- a sample is in at most one part, except in `ratios` with `partition.overlap`. `ratios`, and
+  `classes` with `drop_rest`, can leave samples out;
 - `partition.split` has checked the settings. These functions check them against the data, and raise
   LearnerError (data) with advice.
 """

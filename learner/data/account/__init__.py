@@ -1,5 +1,4 @@
-"""The *account*: a list of everything in a data owner's files that is left out or changed before it
-reaches the model. Each entry is a *loss* of data, which has nothing to do with a loss function.
+"""The *account*: all in an owner's files that is left out or changed before the model sees it.
 
 The commands `gossipd init` and `gossipd data check` print the account at their end. It quotes cells
 and file names, so it is only for the owner. It never goes into the job or to other peers.
@@ -15,12 +14,12 @@ from learner.data.tables.files.notation import named
 
 HEADING = "left out or changed:"
 NOTHING = "nothing is left out"
-MAX_LINES = 8  # lines for one kind of loss; one more line sums up the rest
+MAX_LINES = 8  # lines for one kind of entry; one more line sums up the rest
 MAX_NAMES = 10  # names in one line
 
 
 class Lost(Enum):
-    """The kinds of losses, in the order in which they are shown."""
+    """The kinds of entries, in the order in which they are shown."""
 
     ROWS = "rows not used"
     FILES = "files not used"
@@ -33,7 +32,7 @@ class Lost(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """One entry of the account."""
+    """Some data that are left out or changed, and why."""
 
     kind: Lost
     reason: Message
@@ -49,20 +48,20 @@ class Loss:
 
 @dataclass(slots=True)
 class Account:
-    """The losses of one data source."""
+    """The entries for one data source."""
 
     losses: list[Loss] = field(default_factory=list)
 
     def add(self, kind: Lost, reason: Message | str, *, name: str = "", count: int = 0) -> None:
-        """Record a loss. Its `reason` ends with the next step, if there is one."""
+        """Add an entry. Its `reason` ends with the next step, if there is one."""
         self.losses.append(Loss(kind, Message.of(reason), name, count))
 
     def of(self, kind: Lost) -> list[Loss]:
-        """The losses of one kind."""
+        """The entries of one kind."""
         return [loss for loss in self.losses if loss.kind is kind]
 
     def messages(self) -> list[Message]:
-        """Return a message for each kind of loss and reason, which names what is lost."""
+        """Return a message for each kind and reason, which names what is lost."""
         messages = []
         for kind in Lost:
             for reason, subjects in self._subjects_by_reason(kind):
@@ -81,9 +80,7 @@ class Account:
         return [HEADING, *lines] if lines else [NOTHING]
 
     def _subjects_by_reason(self, kind: Lost) -> list[tuple[Message, list[str]]]:
-        """Group the losses of one kind by their reason. Reasons beyond MAX_LINES are joined into
-        one.
-        """
+        """Collect the entries of one kind by reason. Reasons beyond MAX_LINES become one."""
         by_reason: dict[Message, list[str]] = {}
         for loss in self.of(kind):
             subjects = by_reason.setdefault(loss.reason, [])

@@ -1,9 +1,4 @@
-"""Building blocks for the messages that tell a data owner about problems with the data.
-
-A `Message` (`gossipd.messages`) has a finding and *remedies*, which say what to do. Each has two
-wordings: one for the terminal, and one for the *page*, the peer's interface in the browser. `field`
-names the input on the page that solves the problem.
-"""
+"""Building blocks for the messages (`gossipd.messages`) about problems with an owner's data."""
 
 from __future__ import annotations
 
@@ -12,7 +7,7 @@ from dataclasses import dataclass
 
 from gossipd.messages import NO_MESSAGE, Message, Remedy
 
-# The page's wording; its input is the field `missing`.
+# The page's wording. It goes with `field="missing"`, the input on the page that takes such codes.
 AS_MISSING = "enter that as a code for missing values"
 
 
