@@ -323,7 +323,7 @@ def in_parts(monkeypatch):
     """Call it, and a table of more than 100 rows is read in parts, from small blocks."""
 
     def begin():
-        monkeypatch.setattr(sizes, "MAX_PART_ROWS", 100)
+        monkeypatch.setattr(sizes, "MAX_CHUNK_ROWS", 100)
         monkeypatch.setattr(text_form, "BLOCK_BYTES", 2000)
         monkeypatch.setattr(text_form, "LINES_IN_BLOCK", 1)
 
@@ -524,7 +524,7 @@ def test_one_rare_cell_means_the_same_in_a_long_table(ward, tmp_path, monkeypatc
     rows = [f"{rare if n == 17 else usual};no;{n},5" for n in range(500)]
     text = "\n".join(["age;smoker;patient", *rows])
     whole = ask(ward, tmp_path / "new.csv", text)
-    monkeypatch.setattr(sizes, "MAX_PART_ROWS", 100)
+    monkeypatch.setattr(sizes, "MAX_CHUNK_ROWS", 100)
     long = ask(ward, tmp_path / "new.csv", text, device="cpu")
     assert len(long["notes"]) == len(whole["notes"])
     for one, other in zip(long["rows"], whole["rows"], strict=True):

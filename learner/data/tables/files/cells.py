@@ -149,7 +149,7 @@ class Contents:
     # Descriptions and value labels, by heading.
     codebook: dict[str, Entry] = field(default_factory=dict)
     # If set, the rows are only a sample of a long file, and this function yields all its chunks.
-    parts: Callable[[], Iterator[Contents]] | None = None
+    chunks: Callable[[], Iterator[Contents]] | None = None
     rows_below: int | None = None  # In a chunk: the number of rows that follow it.
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)

@@ -46,7 +46,7 @@ CODECS = {
 }
 ZIP = (b"PK\x03\x04", b"PK\x05\x06")
 # Workbooks are zip archives too.
-WORKBOOK_PARTS = {"[content_types].xml", "xl/workbook.xml", "xl/workbook.bin", "content.xml"}
+WORKBOOK_ENTRIES = {"[content_types].xml", "xl/workbook.xml", "xl/workbook.bin", "content.xml"}
 # Files in an archive that are no tables: what macOS and Excel add, and publishers' notes.
 BESIDE = re.compile(r"(^|/)(__MACOSX/|\.[^/.]|~\$)")
 ABOUT = re.compile(r"read_?me|licen[cs]e|sha\d*sums", re.IGNORECASE)
@@ -61,13 +61,13 @@ class Packed:
     path: Path
     size_bytes: int  # the size of the file on disk
     codec: str = ""  # a key of CODECS, 'zip' for an archive, or '' for a plain file
-    member: str = ""  # the table's file name within the archive
+    entry: str = ""  # the table's file name within the archive
     sheet: str = ""  # the workbook's sheet, if the owner has named one
 
     @property
     def name(self) -> str:
         """The name by which the owner refers to the table."""
-        return f"{self.path.name}#{self.member}" if self.member else self.path.name
+        return f"{self.path.name}#{self.entry}" if self.entry else self.path.name
 
     @property
     def allowed_bytes(self) -> int:
@@ -142,7 +142,7 @@ class Packed:
         with ExitStack() as stack:
             with _explain_damage():
                 if self.codec == "zip":
-                    stream: Any = stack.enter_context(open_zip(file)).open(self.member)
+                    stream: Any = stack.enter_context(open_zip(file)).open(self.entry)
                 elif self.codec == "xz":
                     stream = lzma.LZMAFile(file)  # noqa: SIM115
                 else:
@@ -203,45 +203,48 @@ def _explain_damage() -> Iterator[None]:
 def located(source: str) -> Packed:
     """The table that PATH, PATH#SHEET, ARCHIVE#FILE or ARCHIVE#FILE#SHEET names. Raises Unclear,
     OSError."""
-    name, part = file_and_part(source)
+    name, selector = file_and_part(source)
     path = Path(name).expanduser()
     with path.open("rb") as file:
         start = file.read(16)
         size = path.stat().st_size
         if not start.startswith(ZIP):
             codec = next((codec for codec, magic in CODECS.items() if re.match(magic, start)), "")
-            return Packed(path, size, codec, sheet=part)
+            return Packed(path, size, codec, sheet=selector)
         try:
             with open_zip(file) as archive:
-                members = archive.infolist()
+                entries = archive.infolist()
         except ZipRefused as error:
             raise Unclear(Message(f"{error}", "save the table as .csv")) from error
-    if WORKBOOK_PARTS & {member.filename.lower() for member in members}:
-        return Packed(path, size, sheet=part)
-    member, sheet = _member(path.name, members, part)
-    is_encrypted = member.flag_bits & 1
+    if WORKBOOK_ENTRIES & {entry.filename.lower() for entry in entries}:
+        return Packed(path, size, sheet=selector)
+    entry, sheet = _table_entry(path.name, entries, selector)
+    is_encrypted = entry.flag_bits & 1
     if is_encrypted:
         raise Unclear(Message("has a password", UNPACK))
     # Python unpacks the other compression methods without a limit on memory.
-    if member.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+    if entry.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         raise Unclear(Message("is compressed in an unusual way", UNPACK))
-    sizes.check_unpacked(member.file_size, size)
-    return Packed(path, size, "zip", member.filename, sheet)
+    sizes.check_unpacked(entry.file_size, size)
+    return Packed(path, size, "zip", entry.filename, sheet)
 
 
-def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zipfile.ZipInfo, str]:
-    """Find the table among an archive's files. `part` is what the owner wrote after '#'. Returns
-    the file, and the rest of `part`, which may name a sheet. Raises Unclear.
+def _table_entry(
+    archive: str, entries: list[zipfile.ZipInfo], selector: str
+) -> tuple[zipfile.ZipInfo, str]:
+    """Find the table among an archive's files. `selector` is what the owner wrote after '#'.
+    Returns the file, and the rest of `selector`, which may name a sheet. Raises Unclear.
     """
     files = {
-        member.filename: member
-        for member in members
-        if not member.is_dir() and not BESIDE.search(member.filename)
+        entry.filename: entry
+        for entry in entries
+        if not entry.is_dir() and not BESIDE.search(entry.filename)
     }
-    part = part.replace(os.sep, "/")  # it was given as the end of a path, perhaps with backslashes
+    # It was given as the end of a path, perhaps with backslashes.
+    selector = selector.replace(os.sep, "/")
     for name, entry in files.items():
-        if part == name or part.startswith(f"{name}#"):
-            return entry, part[len(name) + 1 :]
+        if selector == name or selector.startswith(f"{name}#"):
+            return entry, selector[len(name) + 1 :]
     # The owner has named no file of the archive. Look for the only table, and count a file such as
     # README.txt only if there is no other. A single file is the table, whatever its name.
     tables = [name for name in files if PurePosixPath(name).suffix.lower() in TABLES]
@@ -256,11 +259,11 @@ def _member(archive: str, members: list[zipfile.ZipInfo], part: str) -> tuple[zi
             )
         )
     if len(tables) > 1:
-        has = f"has no {part}, but" if part else "has"
+        has = f"has no {selector}, but" if selector else "has"
         remedy = Remedy(
             f"name one of them, as in {archive}#{tables[0]:.200}",
             page="enter the name of one of them",
             field="sheet",
         )
         raise Unclear(Message(f"{has} {len(tables)} tables ({named(tables, 10)})", remedy))
-    return files[tables[0]], part
+    return files[tables[0]], selector

@@ -18,7 +18,7 @@ from typing import Any
 
 import numpy
 
-from learner.data.tables.files import sizes, text_files, text_parts
+from learner.data.tables.files import sizes, text_chunks, text_files
 from learner.data.tables.files.cells import EXACT, Cells, Contents, of_numbers, of_places
 from learner.data.tables.files.notation import LossNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
@@ -29,11 +29,11 @@ TICKS_PER_DAY = {"s": 86400.0, "ms": 86400e3, "us": 86400e6, "ns": 86400e9}
 Fields = list[tuple[str, Any]]  # the name and type of each column
 
 
-def read(packed: Packed, *, in_parts: bool = False) -> Contents:
-    """Read the file. If `in_parts` is true and the file is long, return a sample whose `parts`
+def read(packed: Packed, *, in_chunks: bool = False) -> Contents:
+    """Read the file. If `in_chunks` is true and the file is long, return a sample whose `chunks`
     reads all rows. Raises Unclear, OSError.
     """
-    if in_parts and (sample := _sample(packed)) is not None:
+    if in_chunks and (sample := _sample(packed)) is not None:
         return sample
     return _contents(*stored_columns(packed))
 
@@ -104,7 +104,7 @@ def _sample(packed: Packed) -> Contents | None:
         names = [*plain_fields(fields)]
         # `count` is the number of chunks. The sample has every `count`-th row, so it is about as
         # long as one chunk.
-        if not names or (count := math.ceil(rows / sizes.part_rows(len(names)))) < 2:
+        if not names or (count := math.ceil(rows / sizes.chunk_rows(len(names)))) < 2:
             return None
         if any("binary" in str(kind) for kind in plain_fields(fields).values()):
             return None
@@ -116,25 +116,25 @@ def _sample(packed: Packed) -> Contents | None:
     texts = {
         n: c.texts for n, c in zip(contents.names, contents.columns, strict=True) if c is not None
     }
-    if text_parts.are_ambiguous(texts.values(), decimal="."):
+    if text_chunks.are_ambiguous(texts.values(), decimal="."):
         return None
-    shared = {name: text_parts.few_of(some) for name, some in texts.items()}
+    shared = {name: text_chunks.few_of(some) for name, some in texts.items()}
     # `lines` converts row indices of the sample to the file's row numbers, which start at 1.
     contents.lines = lambda some: [row * count + 1 for row in some]
-    contents.parts = partial(_parts, packed, length, shared)
+    contents.chunks = partial(_chunks, packed, length, shared)
     return contents
 
 
-def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
+def _chunks(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
     """Yield the chunks. Each chunk's columns also list the sample's texts in `shared`, so that all
     chunks are interpreted alike.
     """
 
-    def part(begin: int, table: Any) -> Contents:
+    def read_chunk(begin: int, table: Any) -> Contents:
         """Convert the chunk that begins at the row `begin` of the file."""
         contents = of_table(_compact(table), fields)
         contents.columns = [
-            None if cells is None else text_parts.also_listing(cells, shared.get(name, ()))
+            None if cells is None else text_chunks.also_listing(cells, shared.get(name, ()))
             for name, cells in zip(contents.names, contents.columns, strict=True)
         ]
         contents.lines = lambda some: [begin + row + 1 for row in some]
@@ -143,7 +143,7 @@ def _parts(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Ite
 
     with opened(packed, is_whole=False) as (file, fields):
         yield from map(
-            part, itertools.count(0, length), _tables(file, [*plain_fields(fields)], length)
+            read_chunk, itertools.count(0, length), _tables(file, [*plain_fields(fields)], length)
         )
 
 
@@ -160,7 +160,7 @@ def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
             table = Table.from_batches(held)
             held = table[length:].to_batches()
             rows = rows - length
-            text_parts.release_memory()
+            text_chunks.release_memory()
             yield table[:length]
     if rows:
         yield Table.from_batches(held)
@@ -170,10 +170,10 @@ def _compact(table: Any) -> Any:
     """Remove from a table's dictionaries the texts that none of its rows uses."""
     from pyarrow import DictionaryArray, chunked_array, types
 
-    def own(chunk: Any) -> Any:
+    def own(array: Any) -> Any:
         """Give a pyarrow array a dictionary with only the texts that it uses."""
-        used = chunk.indices.dictionary_encode()
-        return DictionaryArray.from_arrays(used.indices, chunk.dictionary.take(used.dictionary))
+        used = array.indices.dictionary_encode()
+        return DictionaryArray.from_arrays(used.indices, array.dictionary.take(used.dictionary))
 
     columns = [
         chunked_array([*map(own, cells.chunks)]) if types.is_dictionary(cells.type) else cells
@@ -264,11 +264,11 @@ def _texts(column: Any) -> Cells:
     if not types.is_dictionary(column.type):
         column = column.cast(pyarrow.string()).dictionary_encode()
     whole = column.unify_dictionaries().combine_chunks()
-    chunk = whole.chunk(0) if isinstance(whole, pyarrow.ChunkedArray) else whole
-    values = chunk.dictionary
+    array = whole.chunk(0) if isinstance(whole, pyarrow.ChunkedArray) else whole
+    values = array.dictionary
     if types.is_binary(values.type) or types.is_large_binary(values.type):
         values = values.cast(pyarrow.string())
     # Index 0 is the empty text. Nulls get the index -1, and then all indices move up by one.
     texts = ["", *(tidy(str(text)) for text in values.to_pylist())]
-    places = numpy.nan_to_num(text_files.numbers_of(chunk.indices), nan=-1).astype(numpy.int64)
+    places = numpy.nan_to_num(text_files.numbers_of(array.indices), nan=-1).astype(numpy.int64)
     return of_places(texts, places + 1)

@@ -51,16 +51,16 @@ def read(folder: Path) -> Contents:
                 "name the table, or move the other files out",
             )
         )
-    tables, nested = _read_parts(folder, paths)
+    tables, nested = _read_files(folder, paths)
     try:
         # One file may have integers or no values where another has floats.
         whole = pyarrow.concat_tables(tables, promote_options="permissive")
     except pyarrow.ArrowException as error:
         raise Unclear(Message(f"its files do not fit together ({error})", ONE_FILE)) from error
-    part_of_row = numpy.repeat(numpy.arange(len(tables)), [len(table) for table in tables])
+    file_of_row = numpy.repeat(numpy.arange(len(tables)), [len(table) for table in tables])
     for name, cells in _partition_columns([path.relative_to(folder) for path in paths]).items():
         if name not in whole.column_names:  # some writers keep it in the files too
-            whole = whole.append_column(name, cells.take(part_of_row))
+            whole = whole.append_column(name, cells.take(file_of_row))
     fields = [(column.name, column.type) for column in whole.schema]
     contents = parquet.of_table(whole, [*fields, *nested.items()])
     contents.notes[:0] = _notes(folder, paths, tables)
@@ -84,7 +84,7 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
     return notes
 
 
-def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
+def _read_files(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
     """Return a pyarrow table for each file, and the types of the nested columns, left unread."""
     tables: list[Any] = []
     nested: dict[str, Any] = {}

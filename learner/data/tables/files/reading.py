@@ -37,8 +37,8 @@ from learner.data.tables.files import (
     parquet_folders,
     sizes,
     statistics,
+    text_chunks,
     text_files,
-    text_parts,
     workbooks,
 )
 from learner.data.tables.files.cells import (
@@ -149,11 +149,11 @@ def read(
 
     def table_of(contents: Contents) -> Table:
         """Convert the whole file, its sample, or one of its chunks."""
-        if packed.member:
-            contents.notes.insert(0, f"{packed.member} of the archive")
+        if packed.entry:
+            contents.notes.insert(0, f"{packed.entry} of the archive")
         table = replace(_to_table(contents, own, preparation), folder=packed.path.absolute().parent)
-        if (parts := contents.parts) is not None:
-            table.parts = lambda: map(table_of, parts())
+        if (chunks := contents.chunks) is not None:
+            table.parts = lambda: map(table_of, chunks())
         return table
 
     try:
@@ -166,15 +166,15 @@ def read(
         raise Unclear(Message("does not fit into the memory", sizes.SMALLER)) from None
 
 
-def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts: bool) -> Contents:
+def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_chunks: bool) -> Contents:
     """Recognise the file's format by its first bytes, and read it. Raises Unclear, OSError."""
     start = packed.start(START_BYTES)
     if start.startswith(WORKBOOKS):
         contents = _workbook(packed, preparation)
-    elif packed.member and packed.sheet:  # the name after '#' is neither a file nor a sheet
-        raise Unclear(Message(f"has no {packed.sheet}", f"its table is {packed.member}"))
+    elif packed.entry and packed.sheet:  # the name after '#' is neither a file nor a sheet
+        raise Unclear(Message(f"has no {packed.sheet}", f"its table is {packed.entry}"))
     elif start.startswith(parquet.START):
-        contents = parquet.read(packed, in_parts=in_parts)
+        contents = parquet.read(packed, in_chunks=in_chunks)
     elif form := statistics.format_of(start):
         contents = statistics.read(packed, form)
     elif json_lines.is_json(start):
@@ -182,7 +182,7 @@ def _contents(packed: packing.Packed, own: OwnTable, preparation: int, in_parts:
     elif other := next((text for magic, text in OTHER_FILES.items() if re.match(magic, start)), ""):
         raise Unclear(other)
     else:
-        contents = (text_parts.read if in_parts else text_files.read)(
+        contents = (text_chunks.read if in_chunks else text_files.read)(
             packed, own.decimal, preparation
         )
     return contents
@@ -309,13 +309,13 @@ def _drop_superfluous_rows(table: Table, contents: Contents) -> None:
     """Remove the rows that are no records, in place. Raises Unclear if a whole table has no other
     rows. A sample or a chunk of a long file may have none.
     """
-    is_sample = contents.parts is not None
-    is_part = contents.rows_below is not None
-    has_later_part = bool(contents.rows_below)
+    is_sample = contents.chunks is not None
+    is_chunk = contents.rows_below is not None
+    has_later_chunk = bool(contents.rows_below)
     is_left_out = (
-        _superfluous_rows(table, has_later_part) if len(table) else numpy.empty(0, numpy.bool_)
+        _superfluous_rows(table, has_later_chunk) if len(table) else numpy.empty(0, numpy.bool_)
     )
-    if is_left_out.all() and not is_sample and not is_part:
+    if is_left_out.all() and not is_sample and not is_chunk:
         raise Unclear("there is no row below the column names")
     if is_left_out.any():
         table.rows = numpy.flatnonzero(~is_left_out)
@@ -376,7 +376,7 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
         raise
 
 
-def _superfluous_rows(table: Table, has_later_part: bool) -> Mask:
+def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
     """Return the mask of the rows to leave out: empty rows, repeated column names, and a last row
     of sums. Adds notes to the table.
     """
@@ -411,7 +411,7 @@ def _superfluous_rows(table: Table, has_later_part: bool) -> Mask:
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]
-        if SUM.fullmatch(text) and (is_left_out[-1] or not has_later_part):
+        if SUM.fullmatch(text) and (is_left_out[-1] or not has_later_chunk):
             line = table.places(table.rows == last_kept_row)
             notes.append(LossNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
             is_left_out[last_kept_row] = True

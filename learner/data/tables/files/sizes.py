@@ -21,18 +21,18 @@ CELL_BYTES = 8  # for a number, or the index of a text; training needs more
 PARQUET_CELLS = 100_000_000
 PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
-# The size of one chunk. A very wide table gets more cells (MIN_PART_ROWS), because each column of a
-# chunk costs a fixed time.
-PART_CELLS = 2_000_000
-MIN_PART_ROWS = 10_000
-MAX_PART_ROWS = 200_000
+# The size of one chunk. A very wide table gets more cells (MIN_CHUNK_ROWS), because each column of
+# a chunk costs a fixed time.
+CHUNK_CELLS = 2_000_000
+MIN_CHUNK_ROWS = 10_000
+MAX_CHUNK_ROWS = 200_000
 SMALLER = "leave out rows or columns, or save the numbers with numpy.savez: such files stay on disk"
 UNPACK = "if it is a table, unpack it and name the unpacked file"
 
 
-def part_rows(columns: int) -> int:
+def chunk_rows(columns: int) -> int:
     """The maximum number of rows in one chunk of a table with so many columns."""
-    return min(MAX_PART_ROWS, max(MIN_PART_ROWS, PART_CELLS // columns))
+    return min(MAX_CHUNK_ROWS, max(MIN_CHUNK_ROWS, CHUNK_CELLS // columns))
 
 
 def check_columns(count: int) -> None:
@@ -88,7 +88,7 @@ def check_parquet(metadata: Any, kinds: Sequence[Any], size_bytes: int, *, is_wh
     unpacked = sum(abs(group.total_byte_size) for group in groups)
     if excess := beyond_expansion(unpacked, size_bytes):
         raise Unclear(Message(excess, "write it without compression"))
-    check_cells(cells if is_whole else min(cells, width * part_rows(max(1, len(kinds)))))
+    check_cells(cells if is_whole else min(cells, width * chunk_rows(max(1, len(kinds)))))
 
 
 def _fixed_bytes(kind: Any) -> int:

@@ -68,7 +68,7 @@ class Met:
     rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
     may_span_lines: bool = False  # Whether some row may have several lines.
     rows: int = 0  # The number of rows that were not rejected.
-    step: int = 1  # every `step`-th row is kept
+    stride: int = 1  # every `stride`-th row is kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class TextFile:
     # The lines with a wrong number of cells; None if rows may span several lines.
     rejected: list[str] | None
     rows: int  # the number of valid rows
-    step: int  # every `step`-th row was kept
+    stride: int  # every `stride`-th row was kept
 
     def contents(self, columns: Sequence[Cells], written: Callable[[int], Cells]) -> Contents:
         """Build the contents from some or all of the file's rows. `written(index)` returns a
@@ -105,12 +105,12 @@ class TextFile:
 
     def _lines(self, kept: Sequence[int]) -> list[int]:
         """Return the file's line numbers of these rows. `kept` has indices among the kept rows."""
-        rows = [row * self.step for row in kept]
+        rows = [row * self.stride for row in kept]
         return text_lines.of_rows(self.packed, self.form, self.rejected, rows)
 
     def written(self, place: int) -> Cells:
         """The texts of one column in the kept rows. Raises LearnerError (data)."""
-        met = Met(step=self.step)
+        met = Met(stride=self.stride)
         with suppress(OSError, ValueError):
             (cells,) = _read_rows(self.packed, self.form, met, only=place)
             if met.rows == self.rows:
@@ -142,17 +142,17 @@ def read_through(
     retries = 0
     survey = None
     met = Met()
-    max_rows = sizes.part_rows(len(form.names)) if may_sample else math.inf
-    # Each pass reads the file from its start. A pass that fails changes the form or the sampling
-    # step for the next pass.
+    max_rows = sizes.chunk_rows(len(form.names)) if may_sample else math.inf
+    # Each pass reads the file from its start. A pass that fails changes the form or the stride of
+    # the sample for the next pass.
     while True:
         columns = []
         failure = ""
-        met = Met(step=met.step)
+        met = Met(stride=met.stride)
         try:
             columns = _read_rows(packed, form, met, most=max_rows)
         except TooManyRows:
-            met.step *= THINNING
+            met.stride *= THINNING
             continue
         except Unclear:
             raise
@@ -183,7 +183,7 @@ def read_through(
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
     rejected = None if survey else met.rejected
-    return TextFile(packed, form, notes, rejected, met.rows, met.step), columns
+    return TextFile(packed, form, notes, rejected, met.rows, met.stride), columns
 
 
 def _read_rows(
@@ -195,20 +195,20 @@ def _read_rows(
     types = dict(enumerate(form.types)) if only is None else {only: "text"}
     cleaned = tidy if only is None else str.strip
     # Reserve a quarter more than the estimated number of kept rows.
-    expected_length = int(min(most, form.expected_rows * 5 // 4 // met.step))
+    expected_length = int(min(most, form.expected_rows * 5 // 4 // met.stride))
     columns = [
         Texts(expected_length, cleaned, met) if kind == "text" else Numbers(expected_length)
         for kind in types.values()
     ]
     with open_blocks(packed, form, types, met) as blocks:
         for number, block in enumerate(blocks):
-            # Keep the rows whose index in the whole file is a multiple of `step`.
-            kept_rows = slice(-met.rows % met.step, None, met.step)
+            # Keep the rows whose index in the whole file is a multiple of `stride`.
+            kept_rows = slice(-met.rows % met.stride, None, met.stride)
             met.rows += block.num_rows
-            if met.rows > most * met.step:
+            if met.rows > most * met.stride:
                 raise TooManyRows
             sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
-            sizes.check_cells(met.rows // met.step * len(columns))
+            sizes.check_cells(met.rows // met.stride * len(columns))
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells, kept_rows)
     return [column.cells() for column in columns]

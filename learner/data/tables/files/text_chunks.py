@@ -1,10 +1,10 @@
 """Reads a long text file in chunks of equal length, so that memory does not grow with the file.
 
 The file is read twice. The first reading finds the columns' types and the file's mistakes, and
-keeps a sample. Its result is a `TextFile`, whose `step` is the distance between the sample's rows,
-and 1 if the file is short. The second reading yields the chunks. Each chunk's columns also list
-some texts of the sample, which none of its rows need to have. So numbers and dates are interpreted
-alike in all chunks (`notation`).
+keeps a sample. Its result is a `TextFile`, whose `stride` is the distance between the sample's
+rows, and 1 if the file is short. The second reading yields the chunks. Each chunk's columns also
+list some texts of the sample, which none of its rows need to have. So numbers and dates are
+interpreted alike in all chunks (`notation`).
 
 If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
 file may decide about all of them. Such a file is read whole.
@@ -35,13 +35,13 @@ SMALLER_BLOCKS = 8  # the second reading begins with blocks that are this many t
 
 
 def read(packed: Packed, decimal: str, preparation: int) -> Contents:
-    """Like `text_files.read`, but for a long file, return a sample whose `parts` reads all rows."""
+    """Like `text_files.read`, but a long file gives a sample, whose `chunks` reads all rows."""
     file, columns = text_files.read_through(packed, decimal, preparation, may_sample=True)
-    if file.step > 1 and are_ambiguous((column.texts for column in columns), decimal):
+    if file.stride > 1 and are_ambiguous((column.texts for column in columns), decimal):
         return text_files.read(packed, decimal, preparation)
     contents = file.contents(columns, file.written)
-    if file.step > 1:
-        contents.parts = partial(_parts, file, [few_of(column.texts) for column in columns])
+    if file.stride > 1:
+        contents.chunks = partial(_chunks, file, [few_of(column.texts) for column in columns])
     return contents
 
 
@@ -60,11 +60,11 @@ def few_of(texts: Sequence[str]) -> Sequence[str]:
     return texts[:: len(texts) // SHARED_TEXTS + 1]
 
 
-def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
+def _chunks(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
     """Yield the chunks. A chunk's texts as they are in the file (`written`) are available until the
     next chunk is read. Raises LearnerError."""
     types = file.form.types
-    count = math.ceil(file.rows / sizes.part_rows(len(types)))
+    count = math.ceil(file.rows / sizes.chunk_rows(len(types)))
     # Chunk k has the rows from ends[k] up to ends[k + 1]. `lines` yields each row's line number in
     # the file, for messages.
     ends = [file.rows * number // count for number in range(count + 1)]
@@ -79,7 +79,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
             column.add(block.column(place).dictionary_encode(), rows)
         return column.cells()
 
-    def part(begin: int, end: int) -> Contents:
+    def read_chunk(begin: int, end: int) -> Contents:
         """Read the rows from `begin` up to `end` as one chunk."""
         length = end - begin
         columns = [Texts(length, tidy, Met()) if t == "text" else Numbers(length) for t in types]
@@ -104,7 +104,7 @@ def _parts(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents
         closing(_Blocks(file, types)) as typed,
         closing(_Blocks(file, ["string"] * len(types))) as as_written,
     ):
-        yield from map(part, ends, ends[1:])
+        yield from map(read_chunk, ends, ends[1:])
     release_memory()
 
 
