@@ -31,7 +31,7 @@ class Lost(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class AccountEntry:
     """Some data that are left out or changed, and why."""
 
     kind: Lost
@@ -50,15 +50,15 @@ class Loss:
 class Account:
     """The entries for one data source."""
 
-    losses: list[Loss] = field(default_factory=list)
+    losses: list[AccountEntry] = field(default_factory=list)
 
     def add(self, kind: Lost, reason: Message | str, *, name: str = "", count: int = 0) -> None:
         """Add an entry. Its `reason` ends with the next step, if there is one."""
-        self.losses.append(Loss(kind, Message.of(reason), name, count))
+        self.losses.append(AccountEntry(kind, Message.of(reason), name, count))
 
-    def of(self, kind: Lost) -> list[Loss]:
+    def of(self, kind: Lost) -> list[AccountEntry]:
         """The entries of one kind."""
-        return [loss for loss in self.losses if loss.kind is kind]
+        return [entry for entry in self.losses if entry.kind is kind]
 
     def messages(self) -> list[Message]:
         """Return a message for each kind and reason, which names what is lost."""
@@ -82,10 +82,10 @@ class Account:
     def _subjects_by_reason(self, kind: Lost) -> list[tuple[Message, list[str]]]:
         """Collect the entries of one kind by reason. Reasons beyond MAX_LINES become one."""
         by_reason: dict[Message, list[str]] = {}
-        for loss in self.of(kind):
-            subjects = by_reason.setdefault(loss.reason, [])
-            if loss.subject:
-                subjects.append(loss.subject)
+        for entry in self.of(kind):
+            subjects = by_reason.setdefault(entry.reason, [])
+            if entry.subject:
+                subjects.append(entry.subject)
         shown = list(by_reason.items())
         rest = shown[MAX_LINES:]
         if len(rest) > 1:

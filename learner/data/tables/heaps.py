@@ -30,7 +30,7 @@ MAX_DECIMALS = 2
 MAX_AT_END = 8
 # The gap must exceed this fraction of the rest's span without outliers. For a normal distribution,
 # that is 1.5 standard deviations.
-SHARE_OF_SPAN = 1 / 3
+FRACTION_OF_SPAN = 1 / 3
 TAIL = 0.1  # the fraction of the rows that form a tail
 # *Strays* are a few rows that lie in the gap, and do not count as a part of the rest. There may be
 # this many for each row of the heap.
@@ -132,4 +132,4 @@ def _is_far(
     tail = rows[-max(MIN_OTHER_ROWS, int(TAIL * len(rows))) :]
     tail_length = (tail - tail[0]).mean()
     low, high = numpy.quantile(rows, [0.01, 0.99])
-    return bool(gap > SHARE_OF_SPAN * (high - low) and gap > TAIL_LENGTHS * tail_length)
+    return bool(gap > FRACTION_OF_SPAN * (high - low) and gap > TAIL_LENGTHS * tail_length)

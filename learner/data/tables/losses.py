@@ -51,7 +51,7 @@ class Stop:
 
     column: str
     for_leader: Message  # with remedies that change the job
-    for_partner: Message  # with remedies that only change how the owner's table is read
+    for_other_owner: Message  # with remedies that only change how the owner's table is read
 
 
 def column_flag(name: str, kind: str) -> str:
@@ -325,14 +325,14 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
     time_and_status = time_and_event(columns)
     fill = "fill these cells"
     leader_remedy = Remedy(fill, page=fill)
-    partner_remedy = leader_remedy
+    other_remedy = leader_remedy
     if time_and_status is None:
         leader_remedy = Remedy(f"{fill}, or give one --predict", page=fill)
     elif value not in column.events:
         # The lost rows are censored rows. Their times may be in a separate column.
         finding = suffixed(finding, ". Without censored rows, all risks are too high")
         if other := columns[time_and_status[0]].censored_at:
-            partner_remedy = OwnSetting(
+            other_remedy = OwnSetting(
                 f'{fill}, or write under [data.names]: {toml_value(other)} = "…"',
                 page=f"{fill}, or choose your column for {other}",
             )
@@ -350,13 +350,13 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
             field="time",
         )
     for_leader = finding.with_remedies(leader_remedy)
-    for_partner = finding.with_remedies(partner_remedy)
+    for_other_owner = finding.with_remedies(other_remedy)
     # With more than two classes, the job can also do without this class.
     if len(column.classes) > 2:
-        leader_remedy, partner_remedy = _as_missing("to do without them", name, [value])
+        leader_remedy, other_remedy = _as_missing("to do without them", name, [value])
         for_leader = for_leader.with_remedies(leader_remedy)
-        for_partner = for_partner.with_remedies(partner_remedy)
-    return Stop(name, for_leader, for_partner)
+        for_other_owner = for_other_owner.with_remedies(other_remedy)
+    return Stop(name, for_leader, for_other_owner)
 
 
 def emptied_inputs(columns: Mapping[str, Column], values: Mapping[str, Numbers]) -> list[str]:

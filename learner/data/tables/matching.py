@@ -140,14 +140,14 @@ def fit(
     used = set(pairs.values())
     fitted.unused = [heading for heading in headings if heading not in used]
     present = [name for name in columns if pairs.get(name) in headings and name not in times]
-    _count_losses(fitted, present, rows_without_time)
+    _complete_account(fitted, present, rows_without_time)
     if can_ask:
         fitted.problems += fitted.questions
     elif is_split:
         for question in fitted.questions:
             fitted.note(question.column, question.message)
     if is_split:
-        _report_losses(fitted, len(table), is_strict=is_strict)
+        _report_stops(fitted, len(table), is_strict=is_strict)
     return fitted
 
 
@@ -220,11 +220,11 @@ def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
     return replace(own, matching=matching).for_table(table.columns)
 
 
-def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
+def _report_stops(fitted: Fit, rows: int, *, is_strict: bool) -> None:
     """Report the stops, and the inputs that have values only in dropped rows, as problems or
     notes.
     """
-    stops = [(stop.column, stop.for_partner) for stop in fitted.stops]
+    stops = [(stop.column, stop.for_other_owner) for stop in fitted.stops]
     # `emptied` names the inputs whose values are all in dropped rows. That is a stop only if no
     # other input has values.
     has_input = any(
@@ -245,7 +245,7 @@ def _report_losses(fitted: Fit, rows: int, *, is_strict: bool) -> None:
             fitted.note(name, message)
 
 
-def _count_losses(fitted: Fit, present: list[str], lacking: Mapping[Message, Mask]) -> None:
+def _complete_account(fitted: Fit, present: list[str], lacking: Mapping[Message, Mask]) -> None:
     """Add whole columns and rows to the account. `present` names the job's columns that the table
     has. `lacking` has the rows without a time to an event, by reason.
     """

@@ -67,7 +67,7 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     """
     files = files_of(fitted)
     brightness.refuse_unlike(files, data, own)
-    x, pixel_marks = encoding.pictures(files, Look.of(data))
+    x, hashes_of_files = encoding.pictures(files, Look.of(data))
     places = {str(file): place for place, file in enumerate(files)}
     if not files:
         return ByPath(x, places, encoding.width)
@@ -78,7 +78,9 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     has_file = file_indices >= 0
     has_picture = has_file.any(0)  # for each row
     # The hash of each cell's picture; 0 for a cell without one.
-    pixel_hashes = digests.of_bytes(each.tobytes() for each in pixel_marks)[file_indices] * has_file
+    pixel_hashes = (
+        digests.of_bytes(each.tobytes() for each in hashes_of_files)[file_indices] * has_file
+    )
     inputs = {
         name: values for name, values in fitted.values.items() if not fitted.columns[name].predict
     }
