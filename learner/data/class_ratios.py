@@ -50,15 +50,16 @@ def allocate(
     go to the parts with the largest remainders, if the classes have enough. Raises LearnerError
     (data) if a class has no ratio or too few samples.
     """
-    class_shares, size_fractions = _request(len(available), ratios, fractions)
+    proportions, size_fractions = _request(len(available), ratios, fractions)
     # Use the first list of part sizes for which every class has enough samples.
     for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
         unrounded_counts = [
-            [size * share for share in row] for size, row in zip(sizes, class_shares, strict=True)
+            [size * proportion for proportion in row]
+            for size, row in zip(sizes, proportions, strict=True)
         ]
         if not _exceeded(unrounded_counts, available):
             return _rounded(unrounded_counts, sizes, available)
-    raise _too_few(class_shares, size_fractions, available)
+    raise _too_few(proportions, size_fractions, available)
 
 
 def allocate_overlapping(
@@ -68,16 +69,19 @@ def allocate_overlapping(
 
     Raises LearnerError (data) if a class has no ratio, or is requested and has no sample.
     """
-    shares, requested = _request(len(available), ratios, fractions)
+    proportions, requested = _request(len(available), ratios, fractions)
     for label, count in enumerate(available):
-        if not count and any(row[label] for row in shares):
+        if not count and any(row[label] for row in proportions):
             raise LearnerError(
                 "data",
                 f"partition.ratios requests class {label}, which has no training samples; give it"
                 " the ratio 0 in every part",
             )
     sizes = [int(fraction * sum(available) + TOLERANCE) for fraction in requested]
-    exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
+    exact = [
+        [size * proportion for proportion in row]
+        for size, row in zip(sizes, proportions, strict=True)
+    ]
     # Samples may be repeated, so pretend that each class has enough for all parts.
     return _rounded(exact, sizes, [sum(sizes)] * len(available))
 
@@ -187,7 +191,9 @@ def _path_to_room(
     raise AssertionError("a feasible request always has a rounding")
 
 
-def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) -> LearnerError:
+def _too_few(
+    proportions: Rows, requested: list[Fraction], available: Sequence[int]
+) -> LearnerError:
     """Build the error for a request that exceeds a class, with the largest fractions that would
     fit.
     """
@@ -196,7 +202,10 @@ def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) 
     # TOLERANCE may round a size up. Use the larger number, so that a class that was exceeded in
     # `allocate` is exceeded here too.
     sizes = [max(size, Fraction(int(size + TOLERANCE))) for size in wanted]
-    exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
+    exact = [
+        [size * proportion for proportion in row]
+        for size, row in zip(sizes, proportions, strict=True)
+    ]
     scarce_classes = _exceeded(exact, available)
     counted = ", ".join(
         f"class {label} has {available[label]} samples, but {math.ceil(needed)} are requested"

@@ -40,7 +40,7 @@ from learner.job.data_sources import BUILT_IN, OWN
 HELD_OUT_ON_DISK = 10_000
 
 # x and y. A source gives its main samples, and perhaps a second set of test samples.
-Part = tuple[Inputs, Tensor]
+SampleSet = tuple[Inputs, Tensor]
 
 
 def read_and_split(
@@ -85,16 +85,18 @@ def read_and_split(
     prepared = partial(
         samples, target=data.target, have_pixels=have_pixels, preparation=preparation
     )
-    parts = [prepared(raw.x, raw.y, source)]
+    sample_sets = [prepared(raw.x, raw.y, source)]
     if raw.x_test is not None and raw.y_test is not None:
-        parts.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
+        sample_sets.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
     # Step 3: split. `is_own` is true for this peer's own data, and false for a data set that all
     # peers have and divide among them.
-    records, notes = _records(raw, parts, source, preparation, identify=identify)
-    wanted = _wanted(raw, parts, data, seed, by_record=by_record)
+    records, notes = _records(raw, sample_sets, source, preparation, identify=identify)
+    wanted = _wanted(raw, sample_sets, data, seed, by_record=by_record)
     is_own = past is not None and not past.is_shared
-    outcome = split(records, replace(wanted, is_private=is_private and is_own), past)
-    dataset = _dataset(parts, outcome.history.sides, source, data, data.classes or raw.names, seed)
+    result = split(records, replace(wanted, is_private=is_private and is_own), past)
+    dataset = _dataset(
+        sample_sets, result.history.sides, source, data, data.classes or raw.names, seed
+    )
     # Peers of earlier releases know no groups, and all peers must divide a shared data set in the
     # same way. So groups count only in a split by record, or in a peer's own data.
     keeps_groups = by_record or is_own
@@ -103,11 +105,11 @@ def read_and_split(
         raw.depends_on_preparation or have_pixels or arrays.has_channels_last(raw.x)
     )
     dataset = replace(
-        _with_split(dataset, outcome, raw, data.task),
+        _with_split(dataset, result, raw, data.task),
         grouped_by=records.grouped_by if keeps_groups else "",
         records=records,
         inputs=raw.inputs,
-        messages=tuple(map(Message.of, (*raw.notes, *notes, *outcome.notes))),
+        messages=tuple(map(Message.of, (*raw.notes, *notes, *result.notes))),
         look=raw.look,
         normal=raw.normal,
         have_pixels=have_pixels and preparation >= AS_SEEN,
@@ -115,19 +117,24 @@ def read_and_split(
         depends_on_preparation=depends_on_preparation,
         has_converted_colours=raw.has_converted_colours,
     )
-    return dataset, None if past is None else outcome.history
+    return dataset, None if past is None else result.history
 
 
 def _records(
-    raw: sources.Raw, parts: Sequence[Part], source: str, preparation: int, *, identify: bool
+    raw: sources.Raw,
+    sample_sets: Sequence[SampleSet],
+    source: str,
+    preparation: int,
+    *,
+    identify: bool,
 ) -> tuple[Records, list[str]]:
     """Return the hashes that identify all samples, with the test samples last, and notes about
     their groups.
     """
-    by_part = []
+    by_set = []
     notes = []
-    sources_and_parts = zip((raw.x, raw.x_test), parts, raw.groups, strict=False)
-    for place, (x, (_, y), ids) in enumerate(sources_and_parts):
+    sources_and_sets = zip((raw.x, raw.x_test), sample_sets, raw.groups, strict=False)
+    for place, (x, (_, y), ids) in enumerate(sources_and_sets):
         # Take the source's own hashes if it has any, and otherwise hash the inputs.
         records = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
         if records.targets is None:
@@ -144,43 +151,50 @@ def _records(
                 if preparation >= BY_RECORD:
                     raise LearnerError("data", f"{source}: {name} {error}") from None
                 notes.append(f"{name} are not used: they {error}")
-        by_part.append(records)
-    return by_part[0] if len(by_part) == 1 else by_part[0] + by_part[1], notes
+        by_set.append(records)
+    return by_set[0] if len(by_set) == 1 else by_set[0] + by_set[1], notes
 
 
 def _wanted(
-    raw: sources.Raw, parts: Sequence[Part], data: job.Data, seed: int, *, by_record: bool
+    raw: sources.Raw,
+    sample_sets: Sequence[SampleSet],
+    data: job.Data,
+    seed: int,
+    *,
+    by_record: bool,
 ) -> Wanted:
     """Describe the split that the job and the source ask for."""
     # The split is stratified, for example by class.
-    strata = torch.cat([data.task.strata(y) for _, y in parts]).numpy()
-    x, y = parts[0]
+    strata = torch.cat([data.task.strata(y) for _, y in sample_sets]).numpy()
+    x, y = sample_sets[0]
     # A source that fixes its own held-out fraction also gets a fixed seed.
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
-    is_test = numpy.arange(len(strata)) >= len(y) if len(parts) > 1 else None
+    is_test = numpy.arange(len(strata)) >= len(y) if len(sample_sets) > 1 else None
     is_in_memory = isinstance(x, Tensor)
     most = math.inf if is_in_memory else HELD_OUT_ON_DISK
     return Wanted(strata, is_test, holdout, most, seed, by_record)
 
 
-def _sides(parts: Sequence[Part], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
+def _sides(sample_sets: Sequence[SampleSet], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
     """Select the training inputs and targets, and the held-out inputs and targets."""
 
-    def only(part: Part, chosen: digests.Mask) -> Part:
+    def only(sample_set: SampleSet, chosen: digests.Mask) -> SampleSet:
         places = torch.from_numpy(numpy.flatnonzero(chosen))
-        return part if chosen.all() else (select(part[0], places), part[1][places])
+        return (
+            sample_set if chosen.all() else (select(sample_set[0], places), sample_set[1][places])
+        )
 
     # `sides` covers the main samples and then the test samples. Without a test set, both slices are
     # the whole array.
-    training = sides[: len(parts[0][1])]
-    tests = sides[-len(parts[-1][1]) :]
-    return *only(parts[0], training == TRAINING), *only(parts[-1], tests == HELD_OUT)
+    training = sides[: len(sample_sets[0][1])]
+    tests = sides[-len(sample_sets[-1][1]) :]
+    return *only(sample_sets[0], training == TRAINING), *only(sample_sets[-1], tests == HELD_OUT)
 
 
-def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
+def _with_split(dataset: Dataset, result: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """Add to the data set what follows from the split: groups, fingerprint, missing values."""
-    sides = outcome.history.sides
-    units = outcome.units  # what the split keeps together: groups, or single records
+    sides = result.history.sides
+    units = result.units  # what the split keeps together: groups, or single records
     is_training = sides == TRAINING
     is_held_out = sides == HELD_OUT
     train_groups, test_groups = [
@@ -193,9 +207,9 @@ def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.
         train_groups=train_groups,
         test_groups=test_groups,
         choosing=choosing(dataset.y_test, torch.from_numpy(held_out_unit_keys), task),
-        held_out_by=outcome.history.held_out_by,
-        fingerprint=outcome.history.shown_fingerprint,
-        changed=outcome.changed,
+        held_out_by=result.history.held_out_by,
+        fingerprint=result.history.shown_fingerprint,
+        changed=result.changed,
         missing={
             name: (int(is_training[rows].sum()), int(is_held_out[rows].sum()))
             for name, rows in raw.empty.items()
@@ -205,7 +219,7 @@ def _with_split(dataset: Dataset, outcome: Split, raw: sources.Raw, task: tasks.
 
 
 def _dataset(
-    parts: Sequence[Part],
+    sample_sets: Sequence[SampleSet],
     sides: Sides,
     source: str,
     data: job.Data,
@@ -216,7 +230,7 @@ def _dataset(
     unused, and `names` are the classes. Only training samples are augmented. Raises LearnerError
     (data).
     """
-    x, y, x_test, y_test = _sides(parts, sides)
+    x, y, x_test, y_test = _sides(sample_sets, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(
             "data",
@@ -227,7 +241,7 @@ def _dataset(
             ),
         )
     try:
-        classes = data.task.width(parts[0][1], parts[-1][1], names)
+        classes = data.task.width(sample_sets[0][1], sample_sets[-1][1], names)
     except ValueError as error:
         raise LearnerError("data", f"{source}: {error}") from None
     if data.augment:

@@ -147,7 +147,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     # The owner's folders may have other names than the job's classes.
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
-    files = [file for part in folder.files for file in part.paths]
+    files = [file for file_set in folder.files for file in file_set.paths]
     # Refuse unsuitable pictures: segmentation masks among the pictures (from version WHOLE of the
     # preparation on), and pictures whose brightness is far from what the job states.
     if look.preparation >= WHOLE and (
@@ -180,20 +180,24 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
 
 
 def _encoded(
-    parts: Sequence[folders.Files], look: folders.Look, encoding: Encoding
+    file_sets: Sequence[folders.Files], look: folders.Look, encoding: Encoding
 ) -> tuple[list[Inputs | None], list[Inputs | None]]:
     """Return the inputs of the training and the test images, and the values that identify them.
     Features cannot identify an image, because their last digits differ between machines."""
-    # `parts` has the training files, and perhaps the test files. Encode them together, and split
-    # the result afterwards.
-    x, marks = encoding.pictures([file for part in parts for file in part.paths], look)
-    identifying = x if marks is None else torch.from_numpy(marks.view(numpy.int64))
-    if len(parts) == 1:
+    # `file_sets` has the training files, and perhaps the test files. Encode them together, and
+    # split the result afterwards.
+    x, pixel_hashes = encoding.pictures(
+        [file for file_set in file_sets for file in file_set.paths], look
+    )
+    identifying = x if pixel_hashes is None else torch.from_numpy(pixel_hashes.view(numpy.int64))
+    if len(file_sets) == 1:
         return [x, None], [identifying, None]
-    indices_by_part = torch.split(torch.arange(x.shape[0]), [len(part.paths) for part in parts])
+    indices_by_set = torch.split(
+        torch.arange(x.shape[0]), [len(file_set.paths) for file_set in file_sets]
+    )
     return (
-        [select(x, indices) for indices in indices_by_part],
-        [select(identifying, indices) for indices in indices_by_part],
+        [select(x, indices) for indices in indices_by_set],
+        [select(identifying, indices) for indices in indices_by_set],
     )
 
 

@@ -41,7 +41,7 @@ def _mapped(path: Path, header: array_headers.Header | None) -> Mapped | None:
     if header is None or not header.may_stay_on_disk or fits_in_memory(header.shape):
         return None
     with path.open("rb") as file:
-        file.seek(header.part.header_offset)
+        file.seek(header.entry.header_offset)
         # Skip the zip entry's header, its name and extra field, and then the .npy header.
         begin = file.seek(sum(ZIP_HEADER.unpack(file.read(ZIP_HEADER.size))), 1) + header.size_bytes
     array: numpy.ndarray[Any, Any] = numpy.memmap(

@@ -45,7 +45,7 @@ DAMAGED = OF_ZIP + OF_NUMPY
 class Header:
     """The header of one array in the archive."""
 
-    part: zipfile.ZipInfo
+    entry: zipfile.ZipInfo
     shape: tuple[int, ...]
     is_fortran: bool
     dtype: numpy.dtype[Any]
@@ -54,8 +54,8 @@ class Header:
     @property
     def may_stay_on_disk(self) -> bool:
         """Whether it can be mapped into memory."""
-        is_stored = self.part.compress_type == zipfile.ZIP_STORED
-        return is_stored and self.part.filename in MAY_STAY_ON_DISK and not self.dtype.hasobject
+        is_stored = self.entry.compress_type == zipfile.ZIP_STORED
+        return is_stored and self.entry.filename in MAY_STAY_ON_DISK and not self.dtype.hasobject
 
     @property
     def memory_bytes(self) -> int:
@@ -95,11 +95,11 @@ def checked(path: Path) -> dict[str, Header]:
     needed = 0
     with explained(path), path.open("rb") as file, open_zip(file) as archive:
         size = path.stat().st_size
-        for part in archive.infolist():
-            if (header := _header(archive, part, size)) is None:
-                needed += part.file_size  # numpy reads it as bytes
+        for entry in archive.infolist():
+            if (header := _header(archive, entry, size)) is None:
+                needed += entry.file_size  # numpy reads it as bytes
                 continue
-            headers[part.filename.removesuffix(".npy")] = header
+            headers[entry.filename.removesuffix(".npy")] = header
             is_on_disk = header.may_stay_on_disk and 0 not in header.shape
             needed += 0 if is_on_disk else header.memory_bytes
     if needed > (allowed := max(ARRAY_BYTES, ARRAY_EXPANSION * size)):
@@ -110,33 +110,33 @@ def checked(path: Path) -> dict[str, Header]:
     return headers
 
 
-def _header(archive: zipfile.ZipFile, part: zipfile.ZipInfo, archive_bytes: int) -> Header | None:
+def _header(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, archive_bytes: int) -> Header | None:
     """Read and check the header of an entry. Return None if it is not an array. Raises one of
     the exceptions in DAMAGED.
     """
-    if part.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
+    if entry.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         # zipfile unpacks the other methods without a bound, however little is read.
-        raise ValueError(f"{part.filename} is compressed in another way than numpy's")
-    with archive.open(part) as file:
+        raise ValueError(f"{entry.filename} is compressed in another way than numpy's")
+    with archive.open(entry) as file:
         start = io.BytesIO(file.read(HEADER_BYTES))
-    if not start.getvalue().startswith(npy.MAGIC_PREFIX) and part.filename not in MAY_STAY_ON_DISK:
+    if not start.getvalue().startswith(npy.MAGIC_PREFIX) and entry.filename not in MAY_STAY_ON_DISK:
         return None
     version = npy.read_magic(start)
     read = npy.read_array_header_1_0 if version == (1, 0) else npy.read_array_header_2_0
     shape, is_fortran, dtype = read(start)
-    is_stored = part.compress_type == zipfile.ZIP_STORED
+    is_stored = entry.compress_type == zipfile.ZIP_STORED
     # The archive's directory may claim a false size too. An uncompressed entry cannot be larger
     # than the archive.
-    part_bytes = min(part.file_size, archive_bytes) if is_stored else part.file_size
-    stored_bytes = part_bytes - start.tell()  # without the header
+    entry_bytes = min(entry.file_size, archive_bytes) if is_stored else entry.file_size
+    stored_bytes = entry_bytes - start.tell()  # without the header
     claimed_bytes = math.prod(shape) * dtype.itemsize
     if min(shape, default=0) < 0:
-        raise ValueError(f"{part.filename} has the shape {shape}")
+        raise ValueError(f"{entry.filename} has the shape {shape}")
     if claimed_bytes > stored_bytes and not dtype.hasobject:
         raise ValueError(
-            f"{part.filename} claims {amount(claimed_bytes)} and has {amount(stored_bytes)}"
+            f"{entry.filename} claims {amount(claimed_bytes)} and has {amount(stored_bytes)}"
         )
-    return Header(part, shape, is_fortran, dtype, start.tell())
+    return Header(entry, shape, is_fortran, dtype, start.tell())
 
 
 def _too_large(path: Path, reason: str) -> LearnerError:

@@ -80,22 +80,22 @@ class Files:
 class Contents:
     """The files that were found in a folder."""
 
-    parts: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
+    split_folders: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
     images: tuple[dict[str, list[Path]], ...]  # for each of these: the images by class name
     ids: Mapping[Path, Ids]  # the ids in the headers of DICOM files
     left_out: LeftOut  # the files that are not used, with the reasons
 
     def __iter__(self) -> Iterator[tuple[bool, str, list[Path]]]:
         """For each class folder: whether its images are held out, its name, and its images."""
-        for part, classes in enumerate(self.images):
-            yield from ((part > 0, name, files) for name, files in classes.items())
+        for index, classes in enumerate(self.images):
+            yield from ((index > 0, name, files) for name, files in classes.items())
 
     @property
     def files(self) -> tuple[Files, ...]:
         """The training images, and perhaps the test images."""
         return tuple(
-            Files(part, [file for files in classes.values() for file in files], self.ids)
-            for part, classes in zip(self.parts, self.images, strict=True)
+            Files(folder, [file for files in classes.values() for file in files], self.ids)
+            for folder, classes in zip(self.split_folders, self.images, strict=True)
         )
 
     @property
@@ -250,16 +250,18 @@ def read(
     version = look.preparation
     content = contents(path, version, look.white)
     if renamed:
-        images_by_class = [_renamed(part, renamed, version) for part in content.images]
+        images_by_class = [_renamed(images, renamed, version) for images in content.images]
         content = replace(content, images=tuple(images_by_class))
     classes = names or _class_names(content)
     # One pair (files, labels) for training, and a second one if there is a test folder.
-    labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
+    labelled = [
+        _labelled(content, index, classes, version) for index in range(len(content.split_folders))
+    ]
     training, y = labelled[0]
     sampled_files = training.paths[:: len(training.paths) // SAMPLED + 1] if decode else ()
     has_converted_colours = any(map(pictures.has_converted_colours, sampled_files))
     load_images = _images if decode else ImageFiles
-    x, *x_test = (load_images(part.paths, look) for part, _ in labelled)
+    x, *x_test = (load_images(files.paths, look) for files, _ in labelled)
     notes = content.left_out.notes()
     if has_converted_colours and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
@@ -270,7 +272,7 @@ def read(
         x_test[0] if x_test else None,
         labelled[1][1] if x_test else None,
         depends_on_preparation=any(map(pictures.depends_on_preparation, sampled_files)),
-        files=tuple(part for part, _ in labelled),
+        files=tuple(files for files, _ in labelled),
         notes=tuple(notes),
         has_converted_colours=has_converted_colours,
     )
@@ -281,8 +283,8 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
     if not path.is_dir():
         raise LearnerError("data", Message(f"{path}: there is no such folder", "check the path"))
     try:
-        parts = tuple(part for part in _parts(path, preparation) if part)
-        named = [_class_folders(part, preparation) for part in parts]
+        split_folders = tuple(folder for folder in _split_folders(path, preparation) if folder)
+        named = [_class_folders(folder, preparation) for folder in split_folders]
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
     # List all class folders in one call, and then sort the result by split folder and class again.
@@ -292,13 +294,13 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
     images = tuple(
         {name: of_folder[folder] for name, folder in classes.items()} for classes in named
     )
-    return Contents(parts, images, listing.ids, listing.left_out)
+    return Contents(split_folders, images, listing.ids, listing.left_out)
 
 
-def groups_in(parts: Sequence[Files], patterns: Sequence[str]) -> Groups:
+def groups_in(file_sets: Sequence[Files], patterns: Sequence[str]) -> Groups:
     """The group of records of each image, by the `patterns` of `data.groups` and by DICOM."""
-    paths = [path for part in parts for path in part.below_classes()]
-    headers = [part.ids.get(path) for part in parts for path in part.paths]
+    paths = [path for files in file_sets for path in files.below_classes()]
+    headers = [files.ids.get(path) for files in file_sets for path in files.paths]
     return groups_of(paths, headers, patterns)
 
 
@@ -307,17 +309,17 @@ def training_files(path: Path) -> Files:
     return contents(path).files[0]
 
 
-def _parts(path: Path, preparation: int) -> tuple[Path, Path | None]:
+def _split_folders(path: Path, preparation: int) -> tuple[Path, Path | None]:
     """The folder with the classes for training, and that with the held-out ones if there is one."""
     if preparation == AS_STORED:
         is_split = (path / "train").is_dir() and (path / "test").is_dir()
         return (path / "train", path / "test") if is_split else (path, None)
-    train = _part(path, TRAINING)
-    test = _part(path, HELD_OUT)
+    train = _sub_folder(path, TRAINING)
+    test = _sub_folder(path, HELD_OUT)
     return (path, None) if train is None or test is None else (train, test)
 
 
-def _part(path: Path, names: Sequence[str]) -> Path | None:
+def _sub_folder(path: Path, names: Sequence[str]) -> Path | None:
     """The sub-folder with one of these names, ignoring case. Earlier names are preferred."""
     sub_folders = {entry.name.lower(): entry for entry in path.iterdir() if entry.is_dir()}
     return next((sub_folders[name] for name in names if name in sub_folders), None)
@@ -354,7 +356,7 @@ def _class_names(content: Contents) -> tuple[str, ...]:
     if len(names) < 2:
         raise content.refusal(
             Message(
-                f"{content.parts[0]}: a folder per class is needed (at least two), found"
+                f"{content.split_folders[0]}: a folder per class is needed (at least two), found"
                 f" {len(names)}",
                 Remedy(
                     "if this peer has fewer classes, list all in the job's data.classes",
@@ -381,13 +383,13 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 
 
 def _labelled(
-    content: Contents, part: int, names: tuple[str, ...], preparation: int
+    content: Contents, index: int, names: tuple[str, ...], preparation: int
 ) -> tuple[Files, Tensor]:
     """The images of a split folder, and y int64 [n]: the index of each one's class in `names`."""
     import torch
 
-    path = content.parts[part]
-    folders = content.images[part]
+    path = content.split_folders[index]
+    folders = content.images[index]
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(

@@ -31,7 +31,7 @@ BESIDE_CLASSES = Message(
         page="move each into the folder of its class",
     ),
 )
-BESIDE_PARTS = Message(
+BESIDE_SPLIT_FOLDERS = Message(
     "pictures beside the folders for training and tests", "move them into one of these"
 )
 TWICE = Message("a link to pictures that are used already", "nothing to do")
@@ -97,9 +97,11 @@ class LeftOut:
         self._counts = Counter[tuple[str, str, Message]]()
         self._first: dict[tuple[str, str, Message], list[Path]] = {}
 
-    def add(self, path: Path, reason: Message, *, what: str = FILE, fate: str = NOT_USED) -> None:
+    def add(
+        self, path: Path, reason: Message, *, what: str = FILE, verdict: str = NOT_USED
+    ) -> None:
         """Count a file, a folder or a link."""
-        key = what, fate, reason
+        key = what, verdict, reason
         self._counts[key] += 1
         if self._counts[key] <= NAMED:
             self._first.setdefault(key, []).append(path)
@@ -107,8 +109,8 @@ class LeftOut:
     def notes(self) -> list[Message]:
         """A sentence for each reason, the most frequent first."""
         return [
-            reason.prefixed(f"{count:,} {what}{'s are' if count > 1 else ' is'} {fate}: ")
-            for (what, fate, reason), count in self._counts.most_common()
+            reason.prefixed(f"{count:,} {what}{'s are' if count > 1 else ' is'} {verdict}: ")
+            for (what, verdict, reason), count in self._counts.most_common()
         ]
 
     def with_names(self, folder: Path) -> list[Message]:
@@ -123,8 +125,8 @@ class LeftOut:
         paths; and the count.
         """
         for key, count in self._counts.most_common():
-            what, fate, reason = key
-            yield what, fate, suffixed(reason, f" ({self._names(key, folder)})"), count
+            what, verdict, reason = key
+            yield what, verdict, suffixed(reason, f" ({self._names(key, folder)})"), count
 
     def _names(self, key: tuple[str, str, Message], folder: Path) -> str:
         names = [path.relative_to(folder).as_posix() for path in self._first[key]]

@@ -86,7 +86,7 @@ def listed(
             # having several pages. Report that it is read only in part.
             used_real_paths.add(entry.real)
             if not entry.problem and (refusal := _refusal(file, white)):
-                listing.left_out.add(file, refusal, fate=IN_PART)
+                listing.left_out.add(file, refusal, verdict=IN_PART)
         elif entry.problem:
             listing.left_out.add(file, entry.problem, what=entry.what)
         elif entry.folder_index is None or entry.is_hidden:
@@ -202,7 +202,7 @@ def _why_outside_or_hidden(entry: _Entry, parents: set[Path]) -> Message:
     if not is_picture(entry.path):
         return reasons.by_suffix(entry.path)
     # The picture lies next to the class folders, or else somewhere outside the split folders.
-    return reasons.BESIDE_CLASSES if entry.path.parent in parents else reasons.BESIDE_PARTS
+    return reasons.BESIDE_CLASSES if entry.path.parent in parents else reasons.BESIDE_SPLIT_FOLDERS
 
 
 def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
@@ -258,7 +258,9 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                 and child.path not in needed
                 and os.path.isdir(child.path)
             ):
-                yield _Entry(child.path, child.real, None, LINK, problem=reasons.BESIDE_PARTS)
+                yield _Entry(
+                    child.path, child.real, None, LINK, problem=reasons.BESIDE_SPLIT_FOLDERS
+                )
             else:
                 links.append(child)
         # `waiting` is a stack, so the reversed children are taken in sorted order.

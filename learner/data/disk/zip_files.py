@@ -48,7 +48,7 @@ def open_zip(file: IO[bytes], allowed_bytes: int | None = None) -> zipfile.ZipFi
     except (zipfile.BadZipFile, NotImplementedError, UnicodeDecodeError) as error:
         raise ZipRefused(f"is not readable ({error})") from error
     guarded.is_listing = False
-    unpacked = sum(part.file_size for part in archive.infolist())
+    unpacked = sum(entry.file_size for entry in archive.infolist())
     if allowed_bytes is not None and unpacked > allowed_bytes:
         raise ZipRefused(
             f"unpacks to {amount(unpacked)}, and the limit for a file of"

@@ -54,10 +54,10 @@ OF_REDUCED = b"\xfd"
 # The amount that is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
-# The pixel hash is computed at MARK_SIZE, so that copies of a picture with other metadata get the
-# same one, and are held out together.
-MARK_BYTES = 8
-MARK_SIZE = (64, 64)
+# The pixel hash is computed at PIXEL_HASH_SIZE, so that copies of a picture with other metadata get
+# the same one, and are held out together.
+PIXEL_HASH_BYTES = 8
+PIXEL_HASH_SIZE = (64, 64)
 SETTLED_S = 2.0  # a file that changed this recently may change again without getting new times
 
 
@@ -126,25 +126,30 @@ class Frozen:
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             """Encode a batch of pictures, and return the value to cache for each intact one."""
-            marks: dict[int, bytes] = {}
+            pixel_hashes: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
-                """Yield the intact pictures, and fill in `marks` and `damaged` on the way."""
+                """Yield the intact pictures, and fill in `pixel_hashes` and `damaged`."""
                 some = [files[index] for index in batch]
-                for index, outcome in zip(batch, marked(some, look, encoder.side), strict=True):
-                    if isinstance(outcome, PictureDamaged):
-                        damaged[files[index]] = outcome
+                for index, decoded in zip(
+                    batch, with_pixel_hashes(some, look, encoder.side), strict=True
+                ):
+                    if isinstance(decoded, PictureDamaged):
+                        damaged[files[index]] = decoded
                     else:
-                        picture, marks[index] = outcome
+                        picture, pixel_hashes[index] = decoded
                         yield picture
 
             rows = self._checked(encoder.features(readable()))
-            return {i: row + mark for (i, mark), row in zip(marks.items(), rows, strict=True)}
+            return {
+                i: row + pixel_hash
+                for (i, pixel_hash), row in zip(pixel_hashes.items(), rows, strict=True)
+            }
 
-        rows, marks = self._rows(Kind(len(files), stamp, key, _pictures_at_once, values))
+        rows, pixel_hashes = self._rows(Kind(len(files), stamp, key, _pictures_at_once, values))
         if damaged:
             raise not_readable([*damaged.items()])
-        return rows.inputs, marks
+        return rows.inputs, pixel_hashes
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         """Return the features of each text. Its key is also its stamp, and its pixel hash is 0."""
@@ -166,10 +171,12 @@ class Frozen:
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             """Encode a batch of texts, and return the value to cache for each."""
             cuts.append(encoder.cut(texts[index] for index in batch))
-            parts = [[index] for index in batch] if self._singly else [batch]
-            features = [encoder.features(texts[index] for index in part) for part in parts]
+            encoder_batches = [[index] for index in batch] if self._singly else [batch]
+            features = [
+                encoder.features(texts[index] for index in indices) for indices in encoder_batches
+            ]
             rows = self._checked(torch.cat(features))
-            return {i: row + bytes(MARK_BYTES) for i, row in zip(batch, rows, strict=True)}
+            return {i: row + bytes(PIXEL_HASH_BYTES) for i, row in zip(batch, rows, strict=True)}
 
         # A longer text takes longer.
         costs = numpy.fromiter((len(text) + 16 for text in texts), numpy.int64, len(texts))
@@ -189,14 +196,14 @@ class Frozen:
         with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
-        marks = numpy.zeros(kind.count, numpy.uint64)
+        pixel_hashes = numpy.zeros(kind.count, numpy.uint64)
         # The base is loaded at the first call, if any, and is freed when this method returns.
         load = functools.cache(self._load)
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
         def put(index: int, value: bytes) -> None:
-            rows.put(index, value[:-MARK_BYTES])
-            marks[index] = int.from_bytes(value[-MARK_BYTES:])
+            rows.put(index, value[:-PIXEL_HASH_BYTES])
+            pixel_hashes[index] = int.from_bytes(value[-PIXEL_HASH_BYTES:])
 
         file = self._folder / FILE
         # A damaged cache is deleted, so try a second time.
@@ -220,7 +227,7 @@ class Frozen:
                 f"features cannot be kept in {self._folder} ({store.problem}), so the next start"
                 " computes them again; free some space, or check the folder's rights"
             )
-        return rows, marks
+        return rows, pixel_hashes
 
     def _fill(
         self,
@@ -309,13 +316,13 @@ class Unseen:
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
         """Return one zero as each picture's features, and the pixel hashes, uint64 [n]."""
-        marks = []
-        for file, outcome in zip(files, marked(files, look), strict=True):
-            if isinstance(outcome, PictureDamaged):
-                raise not_readable([(file, outcome)])
-            _, mark = outcome
-            marks.append(int.from_bytes(mark))
-        return torch.zeros(len(files), 1), numpy.array(marks, numpy.uint64)
+        pixel_hashes = []
+        for file, decoded in zip(files, with_pixel_hashes(files, look), strict=True):
+            if isinstance(decoded, PictureDamaged):
+                raise not_readable([(file, decoded)])
+            _, pixel_hash = decoded
+            pixel_hashes.append(int.from_bytes(pixel_hash))
+        return torch.zeros(len(files), 1), numpy.array(pixel_hashes, numpy.uint64)
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         return (numpy.zeros(1, numpy.float32) for _ in texts)
@@ -360,7 +367,7 @@ def _key(file: Path, look: Look) -> bytes:
     )
 
 
-def marked(
+def with_pixel_hashes(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
     """Decode each picture for a base whose input is `side` pixels wide, and hash its pixels."""
@@ -381,11 +388,11 @@ def marked(
 
 
 def mark_of(picture: Any) -> bytes:
-    """A digest of MARK_BYTES, equal for Pillow images that look the same."""
+    """Return the pixel hash, which is equal for Pillow images that look the same."""
     from PIL import Image
 
-    small = picture.resize(MARK_SIZE, Image.Resampling.BOX, reducing_gap=2.0).convert("RGB")
-    return _digest(small.tobytes())[:MARK_BYTES]
+    small = picture.resize(PIXEL_HASH_SIZE, Image.Resampling.BOX, reducing_gap=2.0).convert("RGB")
+    return _digest(small.tobytes())[:PIXEL_HASH_BYTES]
 
 
 def _digest(content: bytes) -> bytes:

@@ -21,7 +21,7 @@ from gossipd.bases.encoder import Encoder
 from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Epoch, Inputs
-from learner.data.features.frozen import PICTURES_AT_ONCE, marked
+from learner.data.features.frozen import PICTURES_AT_ONCE, with_pixel_hashes
 from learner.data.features.setting import Report
 
 TEXTS_AT_ONCE = 1024
@@ -41,22 +41,22 @@ class Prepared:
         """Return a reader of the prepared pictures, and their pixel hashes, uint64 [n]. For these,
         each picture is decoded once here.
         """
-        marks = numpy.zeros(len(files), numpy.uint64)
+        pixel_hashes = numpy.zeros(len(files), numpy.uint64)
         damaged = []
         began = time.monotonic()
-        for done, outcome in enumerate(marked(files, look)):
+        for done, decoded in enumerate(with_pixel_hashes(files, look)):
             if done % PICTURES_AT_ONCE == 0:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
                 self._report(done, len(files), left_s)
-            if isinstance(outcome, PictureDamaged):
-                damaged.append((files[done], outcome))
+            if isinstance(decoded, PictureDamaged):
+                damaged.append((files[done], decoded))
             else:
-                _, mark = outcome
-                marks[done] = int.from_bytes(mark)
+                _, pixel_hash = decoded
+                pixel_hashes[done] = int.from_bytes(pixel_hash)
         if damaged:
             raise not_readable(damaged)
         self._report(len(files), len(files), 0.0)
-        return PreparedPictures(self._encoder, files, look), marks
+        return PreparedPictures(self._encoder, files, look), pixel_hashes
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         """Yield the tokens of each text. If texts are too long and are cut, add a note for the

@@ -87,34 +87,34 @@ def held_out_now(
     classes: Numbers,
     known: Recognised,
     *,
-    share: float,
-    share_before: float,
+    fraction: float,
+    fraction_before: float,
     is_private: bool = False,
 ) -> tuple[Mask, str]:
     """Split the changed data. Return the mask of the held-out units, and a warning or "".
 
-    `classes` has the class of each unit. `share` is the fraction that the job holds out now, and
-    `share_before` that of the history. The warning says that lost records may be held out now.
+    `classes` has the class of each unit. The job now asks to hold out `fraction`, and the history
+    has `fraction_before`. The warning says that lost records may be held out now.
     """
     trained = units.having(known.trained)
     held = units.having(known.held) & ~trained
     is_new = ~(trained | held)
-    if share < share_before:  # the job asks for more training records
+    if fraction < fraction_before:  # the job asks for more training records
         # Move some held-out units to training. Those with the lowest pseudo-random draws stay held
         # out.
         indices = numpy.flatnonzero(held)
         indices = indices[numpy.argsort(drawing.draws(units.keys[indices]))]
-        kept_count = max(1, round(len(indices) * share / share_before))
+        kept_count = max(1, round(len(indices) * fraction / fraction_before))
         held[indices[kept_count:]] = False
 
     # If records were lost, hold out no new one, as long as half of the wanted number are held out.
-    has_enough_held_out = held.sum() >= share * len(units) / 2
+    has_enough_held_out = held.sum() >= fraction * len(units) / 2
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training
 
     # Keep the held-out units, and add some of the new ones, chosen by their hashes.
     held_now = drawing.by_digest(
-        units.keys, classes, share, held=held, is_free=is_new, is_private=is_private
+        units.keys, classes, fraction, held=held, is_free=is_new, is_private=is_private
     )
     new_count = int(units.for_records(held_now & is_new).sum())
     if known.lost and new_count:

@@ -166,8 +166,8 @@ def numbered(digests: Digests) -> Digests:
         ordered = digests[order]
         # After sorting, equal digests are adjacent. Find for each digest the index of the first
         # digest that equals it; the distance from there is its number of earlier copies.
-        run_starts = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
-        earlier_copies[order] = places - run_starts
+        first_equal = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
+        earlier_copies[order] = places - first_equal
     return mixed(mixed(digests) + earlier_copies)
 
 

@@ -1,6 +1,6 @@
 """Chooses at random which records are held out.
 
-`share` is the fraction to hold out. There are two methods:
+There are two methods to hold out a given fraction:
 - `by_digest` decides by each unit's key, so the result does not depend on the order of the data;
 - `stratified_holdout` decides by row number and seed, as earlier releases did.
 """
@@ -34,13 +34,13 @@ def draws(keys: Digests) -> Digests:
 def by_digest(
     keys: Digests,
     classes: Numbers,
-    share: float,
+    fraction: float,
     *,
     held: Mask | None = None,
     is_free: Mask | None = None,
     is_private: bool = False,
 ) -> Mask:
-    """Return the mask of the held-out units. Each unit is held out with the probability `share`.
+    """Return the mask of the held-out units. Each unit is held out with the probability `fraction`.
 
     If `held` and `is_free` are given, only the units in `is_free` are drawn; the others keep their
     value in `held`.
@@ -51,14 +51,14 @@ def by_digest(
     """
     drawn = draws(keys)
     # The draws are uniform between 0 and 2**64.
-    is_held = drawn < numpy.uint64(int(share * 2**64))
+    is_held = drawn < numpy.uint64(int(fraction * 2**64))
     if held is not None and is_free is not None:
         is_held = numpy.where(is_free, is_held, held)
     if is_private:
         return is_held
     # Correct each class whose number of held-out units is out of bounds.
     counts = numpy.bincount(classes)
-    minimum, maximum = _bounds(counts, share)
+    minimum, maximum = _bounds(counts, fraction)
     held_counts = numpy.bincount(classes[is_held], minlength=len(counts))
     for label in numpy.flatnonzero((held_counts < minimum) | (held_counts > maximum)):
         has_too_few = held_counts[label] < minimum[label]
@@ -78,9 +78,9 @@ def by_digest(
     return is_held
 
 
-def _bounds(counts: Numbers, share: float) -> tuple[Numbers, Numbers]:
+def _bounds(counts: Numbers, fraction: float) -> tuple[Numbers, Numbers]:
     """Return the minimum and the maximum number of held-out units for each class."""
-    expected = counts * share
+    expected = counts * fraction
     # The minimum is half of the expected number, rounded up from a fraction above 0.25.
     minimum = numpy.ceil(expected / 2 - 0.25).astype(numpy.int64)
     # If the held-out set is large enough for one unit of each class, every class needs one. The
@@ -126,10 +126,10 @@ def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
     return torch.from_numpy(numpy.flatnonzero(is_chosen))
 
 
-def by_position(labels: Numbers, share: float, seed: int) -> Mask:
+def by_position(labels: Numbers, fraction: float, seed: int) -> Mask:
     """`stratified_holdout` as a mask."""
     is_held = numpy.zeros(len(labels), numpy.bool_)
-    is_held[stratified_holdout(torch.from_numpy(labels), share, seed).numpy()] = True
+    is_held[stratified_holdout(torch.from_numpy(labels), fraction, seed).numpy()] = True
     return is_held
 
 

@@ -77,17 +77,17 @@ def grouped(records: Records, group_ids: Any) -> Records:
 
 
 def of_pictures(
-    inputs: Sequence[Inputs], parts: Sequence[Files], groups: Groups
+    inputs: Sequence[Inputs], file_sets: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
     """Hash the training pictures, and the test pictures if there are any. A picture is identified
     by its name, and by its pixels or, on disk, its bytes.
 
-    `inputs` and `parts` have one entry for the training pictures, and perhaps one for the test
+    `inputs` and `file_sets` have one entry for the training pictures, and perhaps one for the test
     pictures. `groups.ids` has the person of every picture, in the same order.
     """
     all_records = []
     ids = iter(groups.ids)
-    for x, files in zip(inputs, parts, strict=True):
+    for x, files in zip(inputs, file_sets, strict=True):
         if isinstance(x, Tensor):
             keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
         else:

@@ -51,7 +51,7 @@ class Records:
     def __add__(self, other: Records) -> Records:
         """Concatenate the records. A record without a group is a group by itself."""
         both = (self, other)
-        groups = [part.keys if part.groups is None else part.groups for part in both]
+        groups = [records.keys if records.groups is None else records.groups for records in both]
         return replace(
             self,
             keys=numpy.concatenate([self.keys, other.keys]),
@@ -87,19 +87,19 @@ class Records:
         if not self.has_halves or len(self) < 2:
             return False
         sampled_keys = self.keys
-        sampled_share = 1.0
+        sampled_fraction = 1.0
         if len(self) > SAMPLED:
             # Sample by the key, so that the order of the records does not change the sample.
             is_sampled = self.keys * ODD < numpy.uint64(2**64 * SAMPLED // len(self))
             sampled_keys = self.keys[is_sampled]
-            sampled_share = SAMPLED / len(self)
+            sampled_fraction = SAMPLED / len(self)
         if len(distinct := numpy.unique(sampled_keys)) < 2:
             return True
         first_chance, second_chance = map(_chance_of_equal, digests.halves(distinct))
         # If one half is the same in all keys, as with a single input, no estimate is possible.
         has_constant_half = max(first_chance, second_chance) == 1.0
         # With independent halves, two people have the same key with the product of both chances.
-        expected_equals = len(distinct) / sampled_share * first_chance * second_chance
+        expected_equals = len(distinct) / sampled_fraction * first_chance * second_chance
         return has_constant_half or expected_equals >= EQUAL_BY_CHANCE
 
     def counted(self, is_test: Mask | None) -> Records:

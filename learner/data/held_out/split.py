@@ -77,7 +77,7 @@ class Wanted:
     is_private: bool = False  # a peer's own data, in a private job
 
     @property
-    def share(self) -> float:
+    def fraction(self) -> float:
         """The fraction of the records that is held out: `holdout`, or less if that would exceed
         `most` records.
         """
@@ -114,7 +114,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     fixed_held_out = wanted.is_test
     if fixed_held_out is None and not is_own_data:
         fixed_held_out = _draw_held_out(units, wanted)
-    reading = _hash_of_reading(records, fixed_held_out, wanted.share)
+    reading = _hash_of_reading(records, fixed_held_out, wanted.fraction)
 
     # 2. Find out what the run has trained on.
     before = (
@@ -149,8 +149,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
             units,
             classes,
             recognised,
-            share=wanted.share,
-            share_before=before.share,
+            fraction=wanted.fraction,
+            fraction_before=before.share,
             is_private=wanted.is_private,
         )
         sides = units.for_records(held_units).astype(numpy.uint8)
@@ -159,7 +159,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     # 4. Build the new history, and the messages for the owner.
     now = replace(
         _next_history(records, sides, before),
-        share=wanted.share,
+        share=wanted.fraction,
         is_counted=is_counted,
         is_shared=not is_own_data,
         held_out_by=_decided_by(wanted, before if is_own_data else None, is_own=is_own_data),
@@ -201,9 +201,9 @@ def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
 def _draw_held_out(units: Units, wanted: Wanted) -> Mask:
     """Draw the mask of the held-out records, without regard to what a run has trained on."""
     if not wanted.by_record:
-        return drawing.by_position(wanted.strata, wanted.share, wanted.seed)
+        return drawing.by_position(wanted.strata, wanted.fraction, wanted.seed)
     classes = units.classes(wanted.strata)
-    held = drawing.by_digest(units.keys, classes, wanted.share, is_private=wanted.is_private)
+    held = drawing.by_digest(units.keys, classes, wanted.fraction, is_private=wanted.is_private)
     if not held.any():
         what = "samples" if units.of_record is None else "groups (or different samples)"
         if wanted.is_private:
@@ -253,8 +253,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
 
     def held_of(rows: int) -> Mask:
         """Return the records that the earlier release held out if the data had so many rows."""
-        share = min(old_run.holdout, wanted.most / rows)
-        return drawing.by_position(wanted.strata[:rows], share, old_run.seed)
+        fraction = min(old_run.holdout, wanted.most / rows)
+        return drawing.by_position(wanted.strata[:rows], fraction, old_run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
     history = _next_history(records, held.astype(numpy.uint8), None)
@@ -326,14 +326,14 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
     return one_way(now.fingerprint)
 
 
-def _hash_of_reading(records: Records, fixed: Mask | None, share: float) -> str:
+def _hash_of_reading(records: Records, fixed: Mask | None, fraction: float) -> str:
     """Hash all that decides a split, including the order of the records."""
     # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
     # if the record is in `fixed`.
     places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
     places += records.contents
-    return f"{digests.total(places)} {share}"
+    return f"{digests.total(places)} {fraction}"
 
 
 def _next_history(records: Records, sides: Sides, before: History | None) -> History:
@@ -400,7 +400,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 " equal ones or others of their group are or were trained on"
             )
         )
-    expected_count = wanted.share * len(units) if wanted.is_test is None else 0
+    expected_count = wanted.fraction * len(units) if wanted.is_test is None else 0
     # Warn if nothing is held out, or less than a third of the expected number of units.
     if not held_count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
         how_many = f"only {held_count:,} records are" if held_count else "nothing is"

@@ -121,7 +121,7 @@ def test_pictures_have_the_same_order_on_all_systems(scans):
 
 def test_a_third_part_is_counted(tmp_path):
     put(tmp_path, "train/a/0.png", "test/a/0.png", "val/a/0.png", "val/a/1.png")
-    assert found(tmp_path)[1] == [f"2 files are not used: {left_out.BESIDE_PARTS}"]
+    assert found(tmp_path)[1] == [f"2 files are not used: {left_out.BESIDE_SPLIT_FOLDERS}"]
 
 
 def test_copies_in_hidden_folders_count_only_before_version_3(scans):

@@ -8,7 +8,7 @@ from PIL import Image
 
 from gossipd.inputs import pictures
 from learner.data.disk.folders import Look
-from learner.data.features.frozen import Frozen, marked
+from learner.data.features.frozen import Frozen, with_pixel_hashes
 from learner.lab.run import torch_threads
 from tests import tiny_bases
 from tests.counted_bases import counted
@@ -29,7 +29,10 @@ def photo(tmp_path_factory):
 )
 def test_a_photo_keeps_the_pixels_that_its_base_takes(photo, version, needed, size):
     look = Look(0, preparation=version)
-    ((picture, mark),), ((_, usual),) = marked([photo], look, needed), marked([photo], look)
+    ((picture, mark),), ((_, usual),) = (
+        with_pixel_hashes([photo], look, needed),
+        with_pixel_hashes([photo], look),
+    )
     assert (picture.size, mark) == (size, usual)
 
 
