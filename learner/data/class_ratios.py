@@ -1,22 +1,17 @@
-"""Computes how many samples of each class each peer gets, for the partition `ratios`.
+"""Computes how many samples of each class each part gets, for the partition `ratios`.
 
-A *partition* divides one data set into *parts*, one for each peer, to simulate non-IID data. With
-`ratios`, the job gives each part's size and class ratios. This module only computes the counts;
-`learner.data.splits` draws the samples.
-
-Theory of operation. Part p of size s_p requests s_p · r_pc samples of class c, where the row r_p
-sums to 1. These numbers are rounded by the largest remainder method. If a class then has too few
-samples, roundings are moved to other classes along an alternating path through the parts. Every
-count is the floor or the ceiling of the requested number. Such a rounding exists if the classes
-have enough samples for the unrounded numbers (a flow with integer bounds has an integer solution;
-Cox 1987, "controlled rounding").
+Theory of operation. The job gives each part's size and class ratios. Part p of size s_p requests
+s_p · r_pc samples of class c, where the row r_p sums to 1. These numbers are rounded by the largest
+remainder method. If a class then has too few samples, roundings are moved to other classes along an
+alternating path through the parts. Every count is the floor or the ceiling of the requested number.
+Such a rounding exists if the classes have enough samples for the unrounded numbers (a flow with
+integer bounds has an integer solution; Cox 1987, "controlled rounding").
 
 For example, two parts each request 1.5 samples of class A and 1.5 of class B, and each class has 3
 samples. Both parts first round A up and B down, which needs 4 samples of A. So one part moves its
 rounding to B. The counts are then (1, 2) and (2, 1).
 
-Overlapping parts do not compete for samples, so each part is rounded by itself. No class is too
-small then, because its samples can be repeated.
+Overlapping parts do not compete for samples, so each part is rounded by itself.
 
 Arithmetic is exact (fractions), so that all machines round alike.
 """
@@ -55,15 +50,16 @@ def allocate(
     go to the parts with the largest remainders, if the classes have enough. Raises LearnerError
     (data) if a class has no ratio or too few samples.
     """
-    class_shares, size_fractions = _request(len(available), ratios, fractions)
+    proportions, size_fractions = _request(len(available), ratios, fractions)
     # Use the first list of part sizes for which every class has enough samples.
     for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
         unrounded_counts = [
-            [size * share for share in row] for size, row in zip(sizes, class_shares, strict=True)
+            [size * proportion for proportion in row]
+            for size, row in zip(sizes, proportions, strict=True)
         ]
         if not _exceeded(unrounded_counts, available):
             return _rounded(unrounded_counts, sizes, available)
-    raise _too_few(class_shares, size_fractions, available)
+    raise _too_few(proportions, size_fractions, available)
 
 
 def allocate_overlapping(
@@ -73,16 +69,19 @@ def allocate_overlapping(
 
     Raises LearnerError (data) if a class has no ratio, or is requested and has no sample.
     """
-    shares, requested = _request(len(available), ratios, fractions)
+    proportions, requested = _request(len(available), ratios, fractions)
     for label, count in enumerate(available):
-        if not count and any(row[label] for row in shares):
+        if not count and any(row[label] for row in proportions):
             raise LearnerError(
                 "data",
                 f"partition.ratios requests class {label}, which has no training samples; give it"
                 " the ratio 0 in every part",
             )
     sizes = [int(fraction * sum(available) + TOLERANCE) for fraction in requested]
-    exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
+    exact = [
+        [size * proportion for proportion in row]
+        for size, row in zip(sizes, proportions, strict=True)
+    ]
     # Samples may be repeated, so pretend that each class has enough for all parts.
     return _rounded(exact, sizes, [sum(sizes)] * len(available))
 
@@ -90,7 +89,7 @@ def allocate_overlapping(
 def _request(
     classes: int, ratios: Sequence[Sequence[float]], fractions: Sequence[float]
 ) -> tuple[Rows, list[Fraction]]:
-    """The class shares of each part, which sum to 1, and its fraction of all samples."""
+    """The class proportions of each part, which sum to 1, and its fraction of all samples."""
     if len(ratios[0]) < classes:
         raise LearnerError(
             "data",
@@ -192,7 +191,9 @@ def _path_to_room(
     raise AssertionError("a feasible request always has a rounding")
 
 
-def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) -> LearnerError:
+def _too_few(
+    proportions: Rows, requested: list[Fraction], available: Sequence[int]
+) -> LearnerError:
     """Build the error for a request that exceeds a class, with the largest fractions that would
     fit.
     """
@@ -201,7 +202,10 @@ def _too_few(shares: Rows, requested: list[Fraction], available: Sequence[int]) 
     # TOLERANCE may round a size up. Use the larger number, so that a class that was exceeded in
     # `allocate` is exceeded here too.
     sizes = [max(size, Fraction(int(size + TOLERANCE))) for size in wanted]
-    exact = [[size * share for share in row] for size, row in zip(sizes, shares, strict=True)]
+    exact = [
+        [size * proportion for proportion in row]
+        for size, row in zip(sizes, proportions, strict=True)
+    ]
     scarce_classes = _exceeded(exact, available)
     counted = ", ".join(
         f"class {label} has {available[label]} samples, but {math.ceil(needed)} are requested"

@@ -1,19 +1,10 @@
-"""Reads a folder of images that has one sub-folder for each class, like torchvision's ImageFolder.
+"""Reads a folder of images with one sub-folder for each class, like torchvision's ImageFolder.
 
-The class folders can be directly in the folder, or in two *parts*, such as train/ and test/. The
-*preparation* is the versioned preprocessing. Version 1 (AS_STORED) takes pixels as they are stored.
-Version 2 (UNNAMED, for a job that names none) turns pictures upright and scales them by their bit
-depth. Version 3 (BY_RECORD) also converts colour profiles and transparency; for later ones, see
-`gossipd.inputs.preparation`. Old versions must keep giving the same inputs, because trained models
-depend on them.
+Version 1 of the preparation takes pixels as they are stored. Version 2 turns pictures upright and
+scales them by their bit depth. Version 3 also converts colour profiles and transparency. Old
+versions must keep giving the same inputs, because trained models depend on them.
 
-A *group* is the images of one patient. A *base* is a pretrained encoder. `Inputs` is a tensor, or a
-*reader* that decodes images on demand. In a message, `page=` is the wording for the web UI.
-
-Rules kept here:
-- the class names may come from the job's author, and must not lead out of the folder;
-- `listing` says which files are used, and counts the others;
-- `gossipd.inputs.pictures` decodes and resizes each image.
+`listing` says which files are used, and `gossipd.inputs.pictures` decodes and resizes each image.
 """
 
 from __future__ import annotations
@@ -62,7 +53,7 @@ AS_STORED_COLOURS = Message(
 
 @dataclass(frozen=True, slots=True)
 class Files:
-    """The images of one part."""
+    """The training images, or the test images."""
 
     folder: Path  # the folder that has the class folders
     paths: Sequence[Path]
@@ -89,27 +80,27 @@ class Files:
 class Contents:
     """The files that were found in a folder."""
 
-    parts: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
-    images: tuple[dict[str, list[Path]], ...]  # for each part: the images by class name
+    split_folders: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
+    images: tuple[dict[str, list[Path]], ...]  # for each of these: the images by class name
     ids: Mapping[Path, Ids]  # the ids in the headers of DICOM files
     left_out: LeftOut  # the files that are not used, with the reasons
 
     def __iter__(self) -> Iterator[tuple[bool, str, list[Path]]]:
         """For each class folder: whether its images are held out, its name, and its images."""
-        for part, classes in enumerate(self.images):
-            yield from ((part > 0, name, files) for name, files in classes.items())
+        for index, classes in enumerate(self.images):
+            yield from ((index > 0, name, files) for name, files in classes.items())
 
     @property
     def files(self) -> tuple[Files, ...]:
-        """The images of each part."""
+        """The training images, and perhaps the test images."""
         return tuple(
-            Files(part, [file for files in classes.values() for file in files], self.ids)
-            for part, classes in zip(self.parts, self.images, strict=True)
+            Files(folder, [file for files in classes.values() for file in files], self.ids)
+            for folder, classes in zip(self.split_folders, self.images, strict=True)
         )
 
     @property
     def paths(self) -> list[Path]:
-        """The images of all parts."""
+        """All images."""
         return [file for *_, files in self for file in files]
 
     def refusal(self, message: Message | str) -> LearnerError:
@@ -173,9 +164,9 @@ class Look:
 
 
 class ImageFiles:
-    """A reader: it stands in for a tensor of images, and decodes them when they are needed."""
+    """A reader that decodes images when they are needed."""
 
-    thread_safe = True  # several threads may call `read` at the same time
+    thread_safe = True
 
     def __init__(self, files: Sequence[Path], look: Look) -> None:
         self._files = files
@@ -259,20 +250,18 @@ def read(
     version = look.preparation
     content = contents(path, version, look.white)
     if renamed:
-        images_by_class = [_renamed(part, renamed, version) for part in content.images]
+        images_by_class = [_renamed(images, renamed, version) for images in content.images]
         content = replace(content, images=tuple(images_by_class))
     classes = names or _class_names(content)
     # One pair (files, labels) for training, and a second one if there is a test folder.
-    labelled = [_labelled(content, part, classes, version) for part in range(len(content.parts))]
+    labelled = [
+        _labelled(content, index, classes, version) for index in range(len(content.split_folders))
+    ]
     training, y = labelled[0]
-    # Test a sample of the training images for whether the preparation's version changes their
-    # pixels.
     sampled_files = training.paths[:: len(training.paths) // SAMPLED + 1] if decode else ()
     has_converted_colours = any(map(pictures.has_converted_colours, sampled_files))
-    # With `decode`, the pixels are read now if they fit into the memory. Otherwise they are read on
-    # demand.
     load_images = _images if decode else ImageFiles
-    x, *x_test = (load_images(part.paths, look) for part, _ in labelled)
+    x, *x_test = (load_images(files.paths, look) for files, _ in labelled)
     notes = content.left_out.notes()
     if has_converted_colours and version < BY_RECORD:
         notes.append(AS_STORED_COLOURS)
@@ -283,7 +272,7 @@ def read(
         x_test[0] if x_test else None,
         labelled[1][1] if x_test else None,
         depends_on_preparation=any(map(pictures.depends_on_preparation, sampled_files)),
-        files=tuple(part for part, _ in labelled),
+        files=tuple(files for files, _ in labelled),
         notes=tuple(notes),
         has_converted_colours=has_converted_colours,
     )
@@ -294,25 +283,24 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
     if not path.is_dir():
         raise LearnerError("data", Message(f"{path}: there is no such folder", "check the path"))
     try:
-        parts = tuple(part for part in _parts(path, preparation) if part)
-        named = [_class_folders(part, preparation) for part in parts]
+        split_folders = tuple(folder for folder in _split_folders(path, preparation) if folder)
+        named = [_class_folders(folder, preparation) for folder in split_folders]
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
-    # List the class folders of all parts in one call, and then sort the result by part and class
-    # again.
+    # List all class folders in one call, and then sort the result by split folder and class again.
     folders = [folder for classes in named for folder in classes.values()]
     listing = listed(path, folders, preparation=preparation, white=white)
     of_folder = dict(zip(folders, listing.pictures, strict=True))
     images = tuple(
         {name: of_folder[folder] for name, folder in classes.items()} for classes in named
     )
-    return Contents(parts, images, listing.ids, listing.left_out)
+    return Contents(split_folders, images, listing.ids, listing.left_out)
 
 
-def groups_in(parts: Sequence[Files], patterns: Sequence[str]) -> Groups:
-    """The groups of the images of all parts, by the `patterns` of `data.groups` and by DICOM."""
-    paths = [path for part in parts for path in part.below_classes()]
-    headers = [part.ids.get(path) for part in parts for path in part.paths]
+def groups_in(file_sets: Sequence[Files], patterns: Sequence[str]) -> Groups:
+    """The group of records of each image, by the `patterns` of `data.groups` and by DICOM."""
+    paths = [path for files in file_sets for path in files.below_classes()]
+    headers = [files.ids.get(path) for files in file_sets for path in files.paths]
     return groups_of(paths, headers, patterns)
 
 
@@ -321,17 +309,17 @@ def training_files(path: Path) -> Files:
     return contents(path).files[0]
 
 
-def _parts(path: Path, preparation: int) -> tuple[Path, Path | None]:
+def _split_folders(path: Path, preparation: int) -> tuple[Path, Path | None]:
     """The folder with the classes for training, and that with the held-out ones if there is one."""
     if preparation == AS_STORED:
         is_split = (path / "train").is_dir() and (path / "test").is_dir()
         return (path / "train", path / "test") if is_split else (path, None)
-    train = _part(path, TRAINING)
-    test = _part(path, HELD_OUT)
+    train = _sub_folder(path, TRAINING)
+    test = _sub_folder(path, HELD_OUT)
     return (path, None) if train is None or test is None else (train, test)
 
 
-def _part(path: Path, names: Sequence[str]) -> Path | None:
+def _sub_folder(path: Path, names: Sequence[str]) -> Path | None:
     """The sub-folder with one of these names, ignoring case. Earlier names are preferred."""
     sub_folders = {entry.name.lower(): entry for entry in path.iterdir() if entry.is_dir()}
     return next((sub_folders[name] for name in names if name in sub_folders), None)
@@ -368,7 +356,7 @@ def _class_names(content: Contents) -> tuple[str, ...]:
     if len(names) < 2:
         raise content.refusal(
             Message(
-                f"{content.parts[0]}: a folder per class is needed (at least two), found"
+                f"{content.split_folders[0]}: a folder per class is needed (at least two), found"
                 f" {len(names)}",
                 Remedy(
                     "if this peer has fewer classes, list all in the job's data.classes",
@@ -381,7 +369,7 @@ def _class_names(content: Contents) -> tuple[str, ...]:
 
 def _refuse_paths(names: tuple[str, ...]) -> None:
     """Raise LearnerError if a class name could lead out of the data folder. The names come from the
-    job's author, who is not trusted.
+    leader, who is not trusted.
     """
     invalid = [
         n for n in names if n in ("", ".", "..") or not n.isprintable() or {"/", "\\"} & set(n)
@@ -395,13 +383,13 @@ def _refuse_paths(names: tuple[str, ...]) -> None:
 
 
 def _labelled(
-    content: Contents, part: int, names: tuple[str, ...], preparation: int
+    content: Contents, index: int, names: tuple[str, ...], preparation: int
 ) -> tuple[Files, Tensor]:
-    """The images of a part, and y int64 [n]; a label is the index of the class in `names`."""
+    """The images of a split folder, and y int64 [n]: the index of each one's class in `names`."""
     import torch
 
-    path = content.parts[part]
-    folders = content.images[part]
+    path = content.split_folders[index]
+    folders = content.images[index]
     known = {_class_name(name, preparation): label for label, name in enumerate(names)}
     if extra := folders.keys() - known.keys():
         raise LearnerError(

@@ -1,8 +1,6 @@
-"""Counts the files in a folder of pictures that are not used, and tells the owner why and what to
-do.
+"""Counts the unused files in a folder of pictures, and tells the owner why and what to do.
 
-`learner.data.disk.listing` adds each file with a *reason*, one of the messages below. Its *fate* is
-NOT_USED or IN_PART. A message's `page=` wording is for the browser page.
+`listing` adds each file with a *reason*, one of the messages below.
 
 The resulting notes go into logs and reports. A file's name may contain a patient's id, so only
 `with_names` and `reasons` show names, for the owner's terminal.
@@ -33,7 +31,7 @@ BESIDE_CLASSES = Message(
         page="move each into the folder of its class",
     ),
 )
-BESIDE_PARTS = Message(
+BESIDE_SPLIT_FOLDERS = Message(
     "pictures beside the folders for training and tests", "move them into one of these"
 )
 TWICE = Message("a link to pictures that are used already", "nothing to do")
@@ -72,7 +70,7 @@ FOR_SCRIPTS = {
         ".wav .flac .mp3 .ogg .opus .m4a .aac .aif .aiff .edf .hea"
     ),
 }
-# The reason for each group of file extensions.
+# Each reason, with the file extensions to which it applies.
 BY_SUFFIX = {
     Message("raw camera files", "export them as JPEG or TIFF"): (
         ".dng .cr2 .cr3 .crw .nef .nrw .arw .raf .orf .rw2 .pef .srw .3fr .iiq .raw"
@@ -99,9 +97,11 @@ class LeftOut:
         self._counts = Counter[tuple[str, str, Message]]()
         self._first: dict[tuple[str, str, Message], list[Path]] = {}
 
-    def add(self, path: Path, reason: Message, *, what: str = FILE, fate: str = NOT_USED) -> None:
+    def add(
+        self, path: Path, reason: Message, *, what: str = FILE, verdict: str = NOT_USED
+    ) -> None:
         """Count a file, a folder or a link."""
-        key = what, fate, reason
+        key = what, verdict, reason
         self._counts[key] += 1
         if self._counts[key] <= NAMED:
             self._first.setdefault(key, []).append(path)
@@ -109,8 +109,8 @@ class LeftOut:
     def notes(self) -> list[Message]:
         """A sentence for each reason, the most frequent first."""
         return [
-            reason.prefixed(f"{count:,} {what}{'s are' if count > 1 else ' is'} {fate}: ")
-            for (what, fate, reason), count in self._counts.most_common()
+            reason.prefixed(f"{count:,} {what}{'s are' if count > 1 else ' is'} {verdict}: ")
+            for (what, verdict, reason), count in self._counts.most_common()
         ]
 
     def with_names(self, folder: Path) -> list[Message]:
@@ -121,12 +121,12 @@ class LeftOut:
         return lines
 
     def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
-        """Yield for each reason: FILE, FOLDER or LINK; the fate; the reason with example paths; and
-        the count.
+        """Yield for each reason: FILE, FOLDER or LINK; NOT_USED or IN_PART; the reason with example
+        paths; and the count.
         """
         for key, count in self._counts.most_common():
-            what, fate, reason = key
-            yield what, fate, suffixed(reason, f" ({self._names(key, folder)})"), count
+            what, verdict, reason = key
+            yield what, verdict, suffixed(reason, f" ({self._names(key, folder)})"), count
 
     def _names(self, key: tuple[str, str, Message], folder: Path) -> str:
         names = [path.relative_to(folder).as_posix() for path in self._first[key]]

@@ -1,23 +1,13 @@
-"""Computes and caches the features that a frozen pretrained encoder (the *base*) gives for pictures
-or texts. The features are the inputs of the *head*, the small model that is trained.
-
-Three hashes describe a record:
-- its *key* is a hash of its content, under which its features are cached;
-- its *stamp* is quick to compute, and changes whenever the content may have changed;
-- a picture's *mark* is a hash of its pixels, which decides whether it is held out.
+"""Computes and caches the features of a frozen base, which are the inputs of the head.
 
 The cache (`Store`) maps stamps to keys, and keys to *values*: a record's features followed by its
-mark, as bytes. A *record* is one picture or text. *Held-out* records are used for evaluation only.
-An `Encoding` is the interface through which the readers of data turn pictures and texts into
-features. A `Look` has the job's settings for decoding pictures. In a message, `page=` is the
-wording for the web UI.
+pixel hash, as bytes.
 
 Rules kept here:
 - the base is loaded only if a record is new, and is freed afterwards;
 - a picture's key is the SHA-256 of its file. The file is read again only if its path, size or times
   have changed;
-- each of PyTorch's threads decodes one picture at a time;
-- a picture's mark does not depend on the base, so neither does the held-out split.
+- each of PyTorch's threads decodes one picture at a time.
 """
 
 from __future__ import annotations
@@ -64,10 +54,10 @@ OF_REDUCED = b"\xfd"
 # The amount that is encoded between two reports of progress. The work can pause only at a report.
 PICTURES_AT_ONCE = 8
 CHARACTERS_AT_ONCE = 8192
-# A cached value is the features, followed by the mark. The mark is computed at MARK_SIZE, so that
-# copies of a picture with other metadata get the same mark, and are held out together.
-MARK_BYTES = 8
-MARK_SIZE = (64, 64)
+# The pixel hash is computed at PIXEL_HASH_SIZE, so that copies of a picture with other metadata get
+# the same one, and are held out together.
+PIXEL_HASH_BYTES = 8
+PIXEL_HASH_SIZE = (64, 64)
 SETTLED_S = 2.0  # a file that changed this recently may change again without getting new times
 
 
@@ -76,8 +66,8 @@ class Kind:
     """The functions that identify and encode either pictures or texts, each by its index."""
 
     count: int
-    stamp: Callable[[int], bytes]  # Quick to compute.
-    key: Callable[[int], bytes]  # A digest of the content.
+    stamp: Callable[[int], bytes]
+    key: Callable[[int], bytes]
     batches: Callable[[list[int]], Iterator[list[int]]]  # Splits indices into batches.
     # The values to store for a batch, without those of damaged records.
     values: Callable[[Encoder, list[int]], dict[int, bytes]]
@@ -102,7 +92,7 @@ class Frozen:
 
         If `singly` is true, each text is encoded by itself. In a batch, the longest text decides
         the padding of all texts, and that changes the features of some bases, such as ConvBERT.
-        `is_whole` is true if the job's version of the preprocessing lets the encoder read whole
+        `is_whole` is true if the job's version of the preparation lets the encoder read whole
         records.
         """
         self._singly = singly
@@ -119,11 +109,11 @@ class Frozen:
         self.notes: list[Message | str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return the features of the pictures, [n, width], and their marks, uint64 [n]. Raises
-        LearnerError after all pictures were tried, if some are damaged.
+        """Return the features of the pictures, [n, width], and their pixel hashes, uint64 [n].
+        Raises LearnerError after all pictures were tried, if some are damaged.
         """
         damaged: dict[Path, PictureDamaged] = {}
-        # Newer versions of the preprocessing decode a JPEG at a reduced size. That gives other
+        # Newer versions of the preparation decode a JPEG at a reduced size. That gives other
         # features, so these need other stamps and keys.
         may_reduce = least_side(look.preparation) > 0
         reduced = OF_REDUCED if may_reduce else b""
@@ -136,28 +126,33 @@ class Frozen:
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             """Encode a batch of pictures, and return the value to cache for each intact one."""
-            marks: dict[int, bytes] = {}
+            pixel_hashes: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
-                """Yield the intact pictures, and fill in `marks` and `damaged` on the way."""
+                """Yield the intact pictures, and fill in `pixel_hashes` and `damaged`."""
                 some = [files[index] for index in batch]
-                for index, outcome in zip(batch, marked(some, look, encoder.side), strict=True):
-                    if isinstance(outcome, PictureDamaged):
-                        damaged[files[index]] = outcome
+                for index, decoded in zip(
+                    batch, with_pixel_hashes(some, look, encoder.side), strict=True
+                ):
+                    if isinstance(decoded, PictureDamaged):
+                        damaged[files[index]] = decoded
                     else:
-                        picture, marks[index] = outcome
+                        picture, pixel_hashes[index] = decoded
                         yield picture
 
             rows = self._checked(encoder.features(readable()))
-            return {i: row + mark for (i, mark), row in zip(marks.items(), rows, strict=True)}
+            return {
+                i: row + pixel_hash
+                for (i, pixel_hash), row in zip(pixel_hashes.items(), rows, strict=True)
+            }
 
-        rows, marks = self._rows(Kind(len(files), stamp, key, _pictures_at_once, values))
+        rows, pixel_hashes = self._rows(Kind(len(files), stamp, key, _pictures_at_once, values))
         if damaged:
             raise not_readable([*damaged.items()])
-        return rows.inputs, marks
+        return rows.inputs, pixel_hashes
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
-        """Return the features of each text. A text's key is also its stamp, and its mark is 0."""
+        """Return the features of each text. Its key is also its stamp, and its pixel hash is 0."""
         # For each batch: how many of its texts are longer than the base's limit of tokens.
         cuts: list[Cut] = []
 
@@ -176,10 +171,12 @@ class Frozen:
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
             """Encode a batch of texts, and return the value to cache for each."""
             cuts.append(encoder.cut(texts[index] for index in batch))
-            parts = [[index] for index in batch] if self._singly else [batch]
-            features = [encoder.features(texts[index] for index in part) for part in parts]
+            encoder_batches = [[index] for index in batch] if self._singly else [batch]
+            features = [
+                encoder.features(texts[index] for index in indices) for indices in encoder_batches
+            ]
             rows = self._checked(torch.cat(features))
-            return {i: row + bytes(MARK_BYTES) for i, row in zip(batch, rows, strict=True)}
+            return {i: row + bytes(PIXEL_HASH_BYTES) for i, row in zip(batch, rows, strict=True)}
 
         # A longer text takes longer.
         costs = numpy.fromiter((len(text) + 16 for text in texts), numpy.int64, len(texts))
@@ -194,19 +191,19 @@ class Frozen:
         return map(rows.row, range(len(texts)))
 
     def _rows(self, kind: Kind, costs: Any = None) -> tuple[Rows, Any]:
-        """Return the features of all records, and their marks, uint64 [n]. `costs`, int64 [n],
-        estimates the work for each record; by default all are equal."""
+        """Return the features of all records, and their pixel hashes, uint64 [n]. `costs`,
+        int64 [n], estimates the work for each record; by default all are equal."""
         with contextlib.suppress(OSError):  # if the folder is not writable, the store reports why
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
-        marks = numpy.zeros(kind.count, numpy.uint64)
+        pixel_hashes = numpy.zeros(kind.count, numpy.uint64)
         # The base is loaded at the first call, if any, and is freed when this method returns.
         load = functools.cache(self._load)
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
         def put(index: int, value: bytes) -> None:
-            rows.put(index, value[:-MARK_BYTES])
-            marks[index] = int.from_bytes(value[-MARK_BYTES:])
+            rows.put(index, value[:-PIXEL_HASH_BYTES])
+            pixel_hashes[index] = int.from_bytes(value[-PIXEL_HASH_BYTES:])
 
         file = self._folder / FILE
         # A damaged cache is deleted, so try a second time.
@@ -230,7 +227,7 @@ class Frozen:
                 f"features cannot be kept in {self._folder} ({store.problem}), so the next start"
                 " computes them again; free some space, or check the folder's rights"
             )
-        return rows, marks
+        return rows, pixel_hashes
 
     def _fill(
         self,
@@ -310,22 +307,22 @@ class Frozen:
 
 
 class Unseen:
-    """An `Encoding` that runs no base. It gives pictures the same marks as `Frozen`, and so the
-    same split, but all features are 0.
+    """An `Encoding` that runs no base. It gives pictures the same pixel hashes as `Frozen`, and so
+    the same split, but all features are 0.
     """
 
     width = 1
     notes = ()
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return one zero as each picture's features, and the marks, uint64 [n]."""
-        marks = []
-        for file, outcome in zip(files, marked(files, look), strict=True):
-            if isinstance(outcome, PictureDamaged):
-                raise not_readable([(file, outcome)])
-            _, mark = outcome
-            marks.append(int.from_bytes(mark))
-        return torch.zeros(len(files), 1), numpy.array(marks, numpy.uint64)
+        """Return one zero as each picture's features, and the pixel hashes, uint64 [n]."""
+        pixel_hashes = []
+        for file, decoded in zip(files, with_pixel_hashes(files, look), strict=True):
+            if isinstance(decoded, PictureDamaged):
+                raise not_readable([(file, decoded)])
+            _, pixel_hash = decoded
+            pixel_hashes.append(int.from_bytes(pixel_hash))
+        return torch.zeros(len(files), 1), numpy.array(pixel_hashes, numpy.uint64)
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         return (numpy.zeros(1, numpy.float32) for _ in texts)
@@ -370,17 +367,17 @@ def _key(file: Path, look: Look) -> bytes:
     )
 
 
-def marked(
+def with_pixel_hashes(
     files: Sequence[Path], look: Look, side: int = 0
 ) -> Iterator[tuple[Any, bytes] | PictureDamaged]:
-    """Decode each picture for a base whose input is `side` pixels wide, and compute its mark."""
+    """Decode each picture for a base whose input is `side` pixels wide, and hash its pixels."""
     # The side to which decoding may shrink a large JPEG; 0 in versions that never shrink.
     default_side = least_side(look.preparation)
     for file, picture in zip(files, look.each_seen(files, side), strict=True):
         if isinstance(picture, PictureDamaged):
             yield picture
             continue
-        # The mark must not depend on the base. If this base needs larger pictures than the default,
+        # The hash must not depend on the base. If this base needs larger pictures than the default,
         # and the default decoding might shrink this picture, decode it again in the default way.
         may_be_smaller = 0 < default_side < side and min(picture.size) >= 2 * default_side
         (at_default_side,) = look.each_seen([file]) if may_be_smaller else [picture]
@@ -391,11 +388,11 @@ def marked(
 
 
 def mark_of(picture: Any) -> bytes:
-    """A digest of MARK_BYTES, equal for Pillow images that look the same."""
+    """Return the pixel hash, which is equal for Pillow images that look the same."""
     from PIL import Image
 
-    small = picture.resize(MARK_SIZE, Image.Resampling.BOX, reducing_gap=2.0).convert("RGB")
-    return _digest(small.tobytes())[:MARK_BYTES]
+    small = picture.resize(PIXEL_HASH_SIZE, Image.Resampling.BOX, reducing_gap=2.0).convert("RGB")
+    return _digest(small.tobytes())[:PIXEL_HASH_BYTES]
 
 
 def _digest(content: bytes) -> bytes:

@@ -1,10 +1,8 @@
-"""Makes the inputs for a network that fine-tunes a pretrained encoder (the *base*): resized
-pictures, or the tokens of texts.
+"""Makes the inputs for a base that is fine-tuned: resized pictures, or the tokens of texts.
 
 Pictures stay on disk, and are decoded again in each epoch, because at the base's size they are too
-large to keep in memory. Each picture also gets a *mark*, a hash of its pixels that decides whether
-it is held out. The marks are the same as with a frozen base (`frozen`), so the same pictures are
-held out.
+large to keep in memory. Their pixel hashes are the same as with a frozen base, so the same pictures
+are held out.
 """
 
 from __future__ import annotations
@@ -23,16 +21,14 @@ from gossipd.bases.encoder import Encoder
 from gossipd.inputs.pictures import PictureDamaged
 from learner.data.disk.folders import Look, not_readable
 from learner.data.disk.readers import Epoch, Inputs
-from learner.data.features.frozen import PICTURES_AT_ONCE, marked
+from learner.data.features.frozen import PICTURES_AT_ONCE, with_pixel_hashes
 from learner.data.features.setting import Report
 
 TEXTS_AT_ONCE = 1024
 
 
 class Prepared:
-    """Turns a data set's pictures or texts into the base's inputs (an `Encoding`), and does not run
-    the base. `report` is called with the pictures done, their total, and the seconds left.
-    """
+    """An `Encoding` that does not run the base. `report` is called with the progress."""
 
     width = tuned.TOKENS  # the length to which each text is cut or padded
 
@@ -42,25 +38,25 @@ class Prepared:
         self.notes: list[str] = []
 
     def pictures(self, files: Sequence[Path], look: Look) -> tuple[Inputs, Any]:
-        """Return a reader of the prepared pictures, and their marks, uint64 [n]. `look` has the
-        job's settings for decoding. Each picture is decoded once here, to compute its mark.
+        """Return a reader of the prepared pictures, and their pixel hashes, uint64 [n]. For these,
+        each picture is decoded once here.
         """
-        marks = numpy.zeros(len(files), numpy.uint64)
+        pixel_hashes = numpy.zeros(len(files), numpy.uint64)
         damaged = []
         began = time.monotonic()
-        for done, outcome in enumerate(marked(files, look)):
+        for done, decoded in enumerate(with_pixel_hashes(files, look)):
             if done % PICTURES_AT_ONCE == 0:
                 left_s = (time.monotonic() - began) * (len(files) / done - 1) if done else None
                 self._report(done, len(files), left_s)
-            if isinstance(outcome, PictureDamaged):
-                damaged.append((files[done], outcome))
+            if isinstance(decoded, PictureDamaged):
+                damaged.append((files[done], decoded))
             else:
-                _, mark = outcome
-                marks[done] = int.from_bytes(mark)
+                _, pixel_hash = decoded
+                pixel_hashes[done] = int.from_bytes(pixel_hash)
         if damaged:
             raise not_readable(damaged)
         self._report(len(files), len(files), 0.0)
-        return PreparedPictures(self._encoder, files, look), marks
+        return PreparedPictures(self._encoder, files, look), pixel_hashes
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
         """Yield the tokens of each text. If texts are too long and are cut, add a note for the
@@ -73,11 +69,9 @@ class Prepared:
 
 
 class PreparedPictures:
-    """Stands in for a tensor of pictures, float32 [n, channels, height, width], and decodes each
-    batch when it is read (a `Reader`).
-    """
+    """A reader of pictures, float32 [n, channels, height, width], which decodes each batch."""
 
-    thread_safe = True  # several threads may read at the same time
+    thread_safe = True
 
     def __init__(self, encoder: Encoder, files: Sequence[Path], look: Look) -> None:
         self._encoder = encoder

@@ -1,8 +1,4 @@
-"""Fast 64-bit hashes (*digests*) of many records at once. They are not cryptographic.
-
-The digests decide which records are held out, and find the same records again after the owner has
-changed the data. A *run*, one training of a job, stores them. The *preparation* is the versioned
-preprocessing of the data.
+"""Fast 64-bit digests of many records at once. They are not cryptographic.
 
 Rules kept here:
 - these functions never change, because runs store the digests. Also, version 3 of the preparation
@@ -170,8 +166,8 @@ def numbered(digests: Digests) -> Digests:
         ordered = digests[order]
         # After sorting, equal digests are adjacent. Find for each digest the index of the first
         # digest that equals it; the distance from there is its number of earlier copies.
-        run_starts = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
-        earlier_copies[order] = places - run_starts
+        first_equal = numpy.maximum.accumulate(places * (ordered != numpy.roll(ordered, 1)))
+        earlier_copies[order] = places - first_equal
     return mixed(mixed(digests) + earlier_copies)
 
 

@@ -1,12 +1,9 @@
-"""Computes the hashes that identify each record of an array, a torch Dataset or a folder of
-pictures. For tables, see `tables.samples`.
+"""Computes the digests of the records in an array, a torch Dataset or a folder of pictures.
 
-The hashes decide which records are held out, and find the same records again after the data have
-changed. A *group* is the records of one person. The *preparation* is the versioned preprocessing of
-the inputs.
+For tables, see `learner.data.tables.samples`.
 
-`Records.has_halves` says that each half of a hash covers half of the inputs, so that a corrected
-record can be found by the other half. Hashes of ids, positions and pictures are not of that kind.
+If each half of a key covers half of the inputs (`Records.has_halves`), a corrected record can be
+found by the other half. Keys that come from ids, positions or pictures are not of that kind.
 """
 
 from __future__ import annotations
@@ -80,17 +77,17 @@ def grouped(records: Records, group_ids: Any) -> Records:
 
 
 def of_pictures(
-    inputs: Sequence[Inputs], parts: Sequence[Files], groups: Groups
+    inputs: Sequence[Inputs], file_sets: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
     """Hash the training pictures, and the test pictures if there are any. A picture is identified
     by its name, and by its pixels or, on disk, its bytes.
 
-    `inputs` and `parts` have one entry for the training pictures, and perhaps one for the test
+    `inputs` and `file_sets` have one entry for the training pictures, and perhaps one for the test
     pictures. `groups.ids` has the person of every picture, in the same order.
     """
     all_records = []
     ids = iter(groups.ids)
-    for x, files in zip(inputs, parts, strict=True):
+    for x, files in zip(inputs, file_sets, strict=True):
         if isinstance(x, Tensor):
             keys = digests.of_bytes(picture.tobytes() for picture in x.numpy())
         else:

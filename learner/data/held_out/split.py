@@ -1,10 +1,7 @@
-"""Decides each record's *side*: training, held out, or unused. `learner.data.loading` calls
-`split`.
+"""Decides each record's side, so that a run never holds out a record that it has trained on.
 
-An owner may add, correct or reorder records while a run goes on. A held-out record must still never
-be one that was trained on. So the run stores a `History`: each record's side, and hashes by which
-the record is recognised later (`keys` of its inputs, `groups` of its person's id, `names` of its
-picture's file). If that guarantee is lost, the history keeps a warning, its `doubt`.
+An owner may add, correct or reorder records while a run goes on, so the run stores a `History`. If
+the guarantee is lost, the history keeps a warning, its `doubt`.
 
 Two hashes of the whole data set answer two questions:
 - can the stored sides be used as they are? Yes, while `reading` is the same: the hash of the
@@ -12,11 +9,10 @@ Two hashes of the whole data set answer two questions:
 - must the owner be told of a change? Yes, if `fingerprint` differs: the hash of the records with
   their sides, in any order.
 
-A *unit* is a set of records that stay on one side, such as one patient's records.
 `units.for_records(units.having(mask))` extends a mask of records to their whole units.
 
 Rules kept here:
-- a record that a run has trained on is never held out in that run, or in a run that continues it;
+- the guarantee also holds for a run that continues another;
 - a peer's own data are split by the records' hashes (`drawing`), and then keep their sides
   (`changes`);
 - peers that share a data set must train on the same records, so only the job decides their split:
@@ -78,16 +74,16 @@ class Wanted:
     most: float  # the maximum number of records to hold out
     seed: int
     by_record: bool  # whether to draw by the records' hashes, not by row number and `seed`
-    is_private: bool = False  # a peer's own data, in a job with differential privacy
+    is_private: bool = False  # a peer's own data, in a private job
 
     @property
-    def share(self) -> float:
+    def fraction(self) -> float:
         """The fraction of the records that is held out: `holdout`, or less if that would exceed
         `most` records.
         """
         count = len(self.strata)
         if self.is_private:
-            # One more record should not change the share, so use the next higher power of two.
+            # One more record should not change the fraction, so use the next higher power of two.
             count = 1 << count.bit_length()
         return min(self.holdout, self.most / count)
 
@@ -103,9 +99,8 @@ class Split:
 
 
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
-    """Split the records. `past` is what the run has stored: a history, or only its *summary*,
-    which lacks the records' hashes. It is None outside a run. Raises LearnerError (data) if nothing
-    can be held out."""
+    """Split the records. `past` is what the run has stored, or None outside a run. Raises
+    LearnerError (data) if nothing can be held out."""
     # 1. Prepare the records. Equal records normally form one unit, because they are copies. But if
     # different people often have equal inputs (age, sex, smoker), `counted` numbers the equal
     # records, which gives them different keys. A run keeps the choice that it has stored.
@@ -114,13 +109,12 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     if is_counted:
         records = records.counted(wanted.is_test)
     units = units_of(records)
-    # True for a run on this peer's own data, as opposed to a data set that all peers share.
     is_own_data = past is not None and not past.is_shared
     # The held-out mask, if the source or the job alone decides it. Otherwise it is None.
     fixed_held_out = wanted.is_test
     if fixed_held_out is None and not is_own_data:
         fixed_held_out = _draw_held_out(units, wanted)
-    reading = _hash_of_reading(records, fixed_held_out, wanted.share)
+    reading = _hash_of_reading(records, fixed_held_out, wanted.fraction)
 
     # 2. Find out what the run has trained on.
     before = (
@@ -155,8 +149,8 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
             units,
             classes,
             recognised,
-            share=wanted.share,
-            share_before=before.share,
+            fraction=wanted.fraction,
+            fraction_before=before.share,
             is_private=wanted.is_private,
         )
         sides = units.for_records(held_units).astype(numpy.uint8)
@@ -165,7 +159,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     # 4. Build the new history, and the messages for the owner.
     now = replace(
         _next_history(records, sides, before),
-        share=wanted.share,
+        share=wanted.fraction,
         is_counted=is_counted,
         is_shared=not is_own_data,
         held_out_by=_decided_by(wanted, before if is_own_data else None, is_own=is_own_data),
@@ -207,9 +201,9 @@ def _decided_by(wanted: Wanted, before: History | None, *, is_own: bool) -> str:
 def _draw_held_out(units: Units, wanted: Wanted) -> Mask:
     """Draw the mask of the held-out records, without regard to what a run has trained on."""
     if not wanted.by_record:
-        return drawing.by_position(wanted.strata, wanted.share, wanted.seed)
+        return drawing.by_position(wanted.strata, wanted.fraction, wanted.seed)
     classes = units.classes(wanted.strata)
-    held = drawing.by_digest(units.keys, classes, wanted.share, is_private=wanted.is_private)
+    held = drawing.by_digest(units.keys, classes, wanted.fraction, is_private=wanted.is_private)
     if not held.any():
         what = "samples" if units.of_record is None else "groups (or different samples)"
         if wanted.is_private:
@@ -259,8 +253,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
 
     def held_of(rows: int) -> Mask:
         """Return the records that the earlier release held out if the data had so many rows."""
-        share = min(old_run.holdout, wanted.most / rows)
-        return drawing.by_position(wanted.strata[:rows], share, old_run.seed)
+        fraction = min(old_run.holdout, wanted.most / rows)
+        return drawing.by_position(wanted.strata[:rows], fraction, old_run.seed)
 
     held = held_of(count) if wanted.is_test is None else wanted.is_test
     history = _next_history(records, held.astype(numpy.uint8), None)
@@ -332,14 +326,14 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
     return one_way(now.fingerprint)
 
 
-def _hash_of_reading(records: Records, fixed: Mask | None, share: float) -> str:
+def _hash_of_reading(records: Records, fixed: Mask | None, fraction: float) -> str:
     """Hash all that decides a split, including the order of the records."""
     # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
     # if the record is in `fixed`.
     places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
     places += records.contents
-    return f"{digests.total(places)} {share}"
+    return f"{digests.total(places)} {fraction}"
 
 
 def _next_history(records: Records, sides: Sides, before: History | None) -> History:
@@ -406,7 +400,7 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
                 " equal ones or others of their group are or were trained on"
             )
         )
-    expected_count = wanted.share * len(units) if wanted.is_test is None else 0
+    expected_count = wanted.fraction * len(units) if wanted.is_test is None else 0
     # Warn if nothing is held out, or less than a third of the expected number of units.
     if not held_count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
         how_many = f"only {held_count:,} records are" if held_count else "nothing is"

@@ -1,11 +1,8 @@
-"""Computes the model's inputs for a table's columns of pictures, whose cells are paths of files.
+"""Computes the base's features for a table's columns of pictures, whose cells are paths.
 
-A pretrained encoder (`Encoding`) turns each picture into features. A `Fit` collects the table's
-converted columns, and what is wrong with them.
-
-This module also identifies the rows, for the split into training and held-out data. As in a folder
-of pictures, a row is identified by the pixels of its pictures, and DICOM files name their patient.
-So the same pictures are held out whatever the files are called.
+This module also identifies the rows, for the held-out split. As in a folder of pictures, a row is
+identified by the pixels of its pictures, and DICOM files name their patient. So the same pictures
+are held out whatever the files are called.
 """
 
 from __future__ import annotations
@@ -70,7 +67,7 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     """
     files = files_of(fitted)
     brightness.refuse_unlike(files, data, own)
-    x, pixel_marks = encoding.pictures(files, Look.of(data))
+    x, hashes_of_files = encoding.pictures(files, Look.of(data))
     places = {str(file): place for place, file in enumerate(files)}
     if not files:
         return ByPath(x, places, encoding.width)
@@ -81,7 +78,9 @@ def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPat
     has_file = file_indices >= 0
     has_picture = has_file.any(0)  # for each row
     # The hash of each cell's picture; 0 for a cell without one.
-    pixel_hashes = digests.of_bytes(each.tobytes() for each in pixel_marks)[file_indices] * has_file
+    pixel_hashes = (
+        digests.of_bytes(each.tobytes() for each in hashes_of_files)[file_indices] * has_file
+    )
     inputs = {
         name: values for name, values in fitted.values.items() if not fitted.columns[name].predict
     }

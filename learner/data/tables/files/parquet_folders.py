@@ -1,9 +1,8 @@
-"""Reads a folder of Parquet files (its *parts*) as one table, as Spark and pandas' `partition_cols`
-write it. `Unclear` is the error for a file that cannot be read, with a message for its owner.
+"""Reads a folder of Parquet files as one table, as Spark and pandas' `partition_cols` write it.
 
 Rules kept here:
 - a subfolder COLUMN=VALUE gives its rows that column (Hive partitioning);
-- all parts have the same columns, so that unrelated tables in one folder are not joined;
+- all files have the same columns, so that unrelated tables in one folder are not joined;
 - a folder whose files are not exactly the table's rows is refused.
 """
 
@@ -38,7 +37,7 @@ REFUSALS = {
 
 
 def read(folder: Path) -> Contents:
-    """Read all parts, in the order of their paths. Raises Unclear, OSError."""
+    """Read all files, in the order of their paths. Raises Unclear, OSError."""
     import pyarrow
 
     for name, refusal in REFUSALS.items():
@@ -52,16 +51,16 @@ def read(folder: Path) -> Contents:
                 "name the table, or move the other files out",
             )
         )
-    tables, nested = _read_parts(folder, paths)
+    tables, nested = _read_files(folder, paths)
     try:
-        # One part may have integers or no values where another has floats.
+        # One file may have integers or no values where another has floats.
         whole = pyarrow.concat_tables(tables, promote_options="permissive")
     except pyarrow.ArrowException as error:
         raise Unclear(Message(f"its files do not fit together ({error})", ONE_FILE)) from error
-    part_of_row = numpy.repeat(numpy.arange(len(tables)), [len(table) for table in tables])
+    file_of_row = numpy.repeat(numpy.arange(len(tables)), [len(table) for table in tables])
     for name, cells in _partition_columns([path.relative_to(folder) for path in paths]).items():
         if name not in whole.column_names:  # some writers keep it in the files too
-            whole = whole.append_column(name, cells.take(part_of_row))
+            whole = whole.append_column(name, cells.take(file_of_row))
     fields = [(column.name, column.type) for column in whole.schema]
     contents = parquet.of_table(whole, [*fields, *nested.items()])
     contents.notes[:0] = _notes(folder, paths, tables)
@@ -69,7 +68,7 @@ def read(folder: Path) -> Contents:
 
 
 def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
-    """Say which files were joined, and warn of a part that is there twice."""
+    """Say which files were joined, and warn of one that is there twice."""
     entries = sorted({path.relative_to(folder).parts[0] for path in paths})
     notes = [f"one table from {counted(len(paths), 'Parquet file')}: {named(entries, 3)}"]
     # A second call of pandas' `to_parquet` adds files and keeps the old ones. Each folder then has
@@ -85,10 +84,8 @@ def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
     return notes
 
 
-def _read_parts(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
-    """Return a pyarrow table for each part, and the types of the nested columns, which are not
-    read.
-    """
+def _read_files(folder: Path, paths: list[Path]) -> tuple[list[Any], dict[str, Any]]:
+    """Return a pyarrow table for each file, and the types of the nested columns, left unread."""
     tables: list[Any] = []
     nested: dict[str, Any] = {}
     cell_count = 0

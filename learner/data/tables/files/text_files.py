@@ -1,18 +1,14 @@
 """Reads a table from a text file: .csv, .tsv or .txt, also compressed.
 
-Theory of operation. `text_form` finds the file's *form* (encoding, separator, column types) from
-its beginning. pyarrow then reads all rows with these types. If a later cell does not fit, the file
-is read again with that column as text, and `notation` interprets it. If a cell spans several lines,
-`quotes` checks the whole file for stray quotation marks. If it finds any, pyarrow reads the rows
-again as `quotes` has split them.
+Theory of operation. `text_form` finds the file's form from its beginning. pyarrow then reads all
+rows with these column types. If a later cell does not fit, the file is read again with that column
+as text, and `notation` interprets it. If a cell spans several lines, a *survey* checks the whole
+file for stray quotation marks. If it finds any, pyarrow reads the rows again as `quotes` has split
+them.
 
-No line is dropped silently: each line is a row, is empty, or is named in a note or in the error.
-`Packed` is the file, which may be compressed. `Unclear` is the error for a file that cannot be
-read, with a message for its owner.
-
-A *rejected* line has another number of cells than the header, so pyarrow skips it. A *remark* is a
-rejected line that is plainly no row, such as a footer. The *survey* is the check of the whole file
-for stray quotation marks. A *sample* is every k-th row of a file that is too long to keep whole.
+No line is dropped silently: each line is a row, is empty, or is named in a note or in the error. A
+*rejected* line has another width than the header, so pyarrow skips it. A *remark* is a rejected
+line that is plainly no row, such as a footer.
 """
 
 from __future__ import annotations
@@ -72,7 +68,7 @@ class Met:
     rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
     may_span_lines: bool = False  # Whether some row may have several lines.
     rows: int = 0  # The number of rows that were not rejected.
-    step: int = 1  # every `step`-th row is kept
+    stride: int = 1  # every `stride`-th row is kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +81,7 @@ class TextFile:
     # The lines with a wrong number of cells; None if rows may span several lines.
     rejected: list[str] | None
     rows: int  # the number of valid rows
-    step: int  # every `step`-th row was kept
+    stride: int  # every `stride`-th row was kept
 
     def contents(self, columns: Sequence[Cells], written: Callable[[int], Cells]) -> Contents:
         """Build the contents from some or all of the file's rows. `written(index)` returns a
@@ -109,12 +105,12 @@ class TextFile:
 
     def _lines(self, kept: Sequence[int]) -> list[int]:
         """Return the file's line numbers of these rows. `kept` has indices among the kept rows."""
-        rows = [row * self.step for row in kept]
+        rows = [row * self.stride for row in kept]
         return text_lines.of_rows(self.packed, self.form, self.rejected, rows)
 
     def written(self, place: int) -> Cells:
         """The texts of one column in the kept rows. Raises LearnerError (data)."""
-        met = Met(step=self.step)
+        met = Met(stride=self.stride)
         with suppress(OSError, ValueError):
             (cells,) = _read_rows(self.packed, self.form, met, only=place)
             if met.rows == self.rows:
@@ -146,17 +142,17 @@ def read_through(
     retries = 0
     survey = None
     met = Met()
-    max_rows = sizes.part_rows(len(form.names)) if may_sample else math.inf
-    # Each pass reads the file from its start. A pass that fails changes the form or the sampling
-    # step for the next pass.
+    max_rows = sizes.chunk_rows(len(form.names)) if may_sample else math.inf
+    # Each pass reads the file from its start. A pass that fails changes the form or the stride of
+    # the sample for the next pass.
     while True:
         columns = []
         failure = ""
-        met = Met(step=met.step)
+        met = Met(stride=met.stride)
         try:
             columns = _read_rows(packed, form, met, most=max_rows)
         except TooManyRows:
-            met.step *= THINNING
+            met.stride *= THINNING
             continue
         except Unclear:
             raise
@@ -187,7 +183,7 @@ def read_through(
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
     rejected = None if survey else met.rejected
-    return TextFile(packed, form, notes, rejected, met.rows, met.step), columns
+    return TextFile(packed, form, notes, rejected, met.rows, met.stride), columns
 
 
 def _read_rows(
@@ -199,20 +195,20 @@ def _read_rows(
     types = dict(enumerate(form.types)) if only is None else {only: "text"}
     cleaned = tidy if only is None else str.strip
     # Reserve a quarter more than the estimated number of kept rows.
-    expected_length = int(min(most, form.expected_rows * 5 // 4 // met.step))
+    expected_length = int(min(most, form.expected_rows * 5 // 4 // met.stride))
     columns = [
         Texts(expected_length, cleaned, met) if kind == "text" else Numbers(expected_length)
         for kind in types.values()
     ]
     with open_blocks(packed, form, types, met) as blocks:
         for number, block in enumerate(blocks):
-            # Keep the rows whose index in the whole file is a multiple of `step`.
-            kept_rows = slice(-met.rows % met.step, None, met.step)
+            # Keep the rows whose index in the whole file is a multiple of `stride`.
+            kept_rows = slice(-met.rows % met.stride, None, met.stride)
             met.rows += block.num_rows
-            if met.rows > most * met.step:
+            if met.rows > most * met.stride:
                 raise TooManyRows
             sizes.check_unpacked(number * form.block_bytes, packed.size_bytes)
-            sizes.check_cells(met.rows // met.step * len(columns))
+            sizes.check_cells(met.rows // met.stride * len(columns))
             for column, cells in zip(columns, block.columns, strict=True):
                 column.add(cells, kept_rows)
     return [column.cells() for column in columns]
@@ -220,8 +216,8 @@ def _read_rows(
 
 @contextmanager
 def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) -> Iterator[Any]:
-    """Open pyarrow's reader of record batches. `kinds` maps the index of each wanted column to its
-    type. Raises ArrowInvalid, Unclear, OSError.
+    """Open pyarrow's reader of blocks. `kinds` maps the index of each wanted column to its type.
+    Raises ArrowInvalid, Unclear, OSError.
     """
     import pyarrow
     from pyarrow import csv as arrow
@@ -238,7 +234,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = {names[place]: kind for place, kind in kinds.items()}
-    # With stray quotation marks, pyarrow reads a *mended* stream instead of the file. That stream
+    # With stray quotation marks, pyarrow reads a mended stream instead of the file. That stream
     # has only the data rows, correctly quoted. It is UTF-8 unless the file is Windows text.
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
