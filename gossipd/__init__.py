@@ -5,11 +5,14 @@ other packages, because scripts often have their own modules called `cli` or `le
 (`gossipd.launch` starts gossipd's own programs, and is not for scripts.)
 
     peer = gossipd.attach(model)          # then peer.step(loss=loss) after each optimizer step
-    config = gossipd.config(lr=0.01)      # the values of the experiment that the founder runs
+    config = gossipd.config(lr=0.01)      # the values of the experiment that the leader runs
     index, count = gossipd.part()         # in a trial on one machine: this owner's part of the data
     daemon = gossipd.connect()            # then daemon.call("train.status")
     daemon = gossipd.start("alice")       # the same, for a new daemon with this data directory
     gossipd.load("model.safetensors").predict({"age": 61, "smoker": "yes"})
+
+Start reading at `attaching` and `peer` for training scripts, and at `daemon` and `client` for the
+control API.
 """
 
 from __future__ import annotations

@@ -192,9 +192,9 @@ def _refuse_shared_tensors(trained: TrainedModel, model: Any) -> None:
 
 
 def _replace_earlier_peer(target: Target, request: RunRequest) -> PeerKey:
-    """Take this thread's one place at the daemon, and return its key.
+    """Replace the peer that this thread has at the daemon, if any. Returns the new peer's key.
 
-    If an earlier `attach` was for another run of the experiment, such as a fold, end that first."""
+    If the earlier peer is for another run of the experiment, such as a fold, it is ended first."""
     if request.follows_other_run:
         end_previous(target.socket_path)
     return take_place(target.socket_path)
@@ -222,9 +222,7 @@ def _peer_without_daemon(
 
 @dataclass(frozen=True)
 class _Script:
-    """What a script tells the learner each time that it attaches. Most fields are the arguments of
-    `attach`.
-    """
+    """What a script tells the learner whenever it attaches: mostly the arguments of `attach`."""
 
     trained: TrainedModel
     ranks: Ranks
@@ -279,13 +277,10 @@ class _Script:
         )
 
     def _hello(self) -> Hello:
-        """Build the script's first message to the learner. It is built anew for each attachment,
-        because the script may have unfrozen layers since.
-        """
+        """Build a new hello for each attachment: the script may have unfrozen layers since."""
         trained = self.trained
         model = trained.declared.model
-        # SCAFFOLD adds a correction to each step's gradients. Find out why this script could not do
-        # that; '' if it can. All of its processes must be able to.
+        # SCAFFOLD needs all processes of the script to apply its correction.
         why_uncorrected = why_not_corrected(
             self.optimizers, trained.exchanged_parameters(), processes=self.ranks.count
         )

@@ -1,15 +1,12 @@
-"""Implements `Daemon.average` and `Daemon.last_mean`, which average arrays or tensors with other
-peers, outside any training job (docs/programming/average.md). This module encodes the values as a
-safetensors file, posts it to the daemon's HTTP path `/average`, and decodes the mean.
+"""Implements `Daemon.average` and `Daemon.last_mean`, which average tensors outside any job.
 
-It imports neither numpy nor PyTorch, because a caller that has an array or a tensor has imported
-them already. Large tensors go to the daemon through shared memory where that is possible
-(`daemon.api.tensor_body`), and all others through the socket. The result is always in ordinary
+The caller's value `x` is an array, a tensor, or a dictionary of them (docs/programming/average.md).
+It is posted as a safetensors file to the daemon's HTTP path `/average`. Large files go through
+shared memory where that is possible (`daemon.api.tensor_body`). The result is always in ordinary
 memory of this process.
 
-A `Target` says how to reach the daemon. In this file, `x` is the caller's value: an array, a
-tensor, or a dictionary of them. `arrays` is the same value as a dictionary of contiguous arrays or
-tensors on the CPU.
+This module imports neither numpy nor PyTorch, because a caller that has an array or a tensor has
+imported them already.
 """
 
 from __future__ import annotations
@@ -164,8 +161,8 @@ def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Aver
 def _post_file(
     target: Target, query: str, file: list[Any]
 ) -> Iterator[tuple[HTTPResponse, BufferedIOBase]]:
-    """Post a file, given as a list of parts. Yields the response, and the stream from which to read
-    the returned file: the response itself, or the shared memory. Raises ControlError.
+    """Post a file, given as a list of buffers. Yields the response, and the stream from which to
+    read the returned file: the response itself, or the shared memory. Raises ControlError.
     """
     size_bytes = sum(map(len, file))
     if size_bytes < MIN_SHARED_BYTES:
@@ -188,7 +185,6 @@ def _post_file(
                 if response.status != 404:
                     yield response, response
                     return
-    # In all other cases, the file is the request's body.
     headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size_bytes)}
     with request(target, "POST", f"/average?{query}", file, headers) as response:
         yield response, response
@@ -211,11 +207,11 @@ def _failure(target: Target, response: HTTPResponse) -> ControlError:
     return AverageFailed(EXIT_CODES.get(data["why"], REFUSED), error["message"], data)
 
 
-# The format: the length of a JSON header in 8 bytes, the header, and the tensors' bytes.
+# A safetensors file has the length of a JSON header in 8 bytes, the header, and the tensors' bytes.
 
 
 def _safetensors_parts(arrays: Mapping[str, Any]) -> list[Any]:
-    """Return the parts of a safetensors file."""
+    """Return a safetensors file as a list of buffers. `arrays` are contiguous, on the CPU."""
     header = {}
     parts = []
     end = 0

@@ -65,22 +65,14 @@ class NotFound(ControlError):
 
 
 class Target(NamedTuple):
-    """The address of a daemon's API.
+    """The address of a daemon's API."""
 
-    - `socket_path`: the local control socket, which is used if `url` is '';
-    - `url`: `http(s)://host:port`, or '';
-    - `token_file`: the file with the bearer token for `url`;
-    - `timeout_s`: the timeout of each socket operation.
-
-    `ca_file` is a PEM file with the certificates to trust for https. None trusts the certificates
-    of the operating system.
-    """
-
-    socket_path: Path
-    url: str = ""
-    token_file: Path | None = None
+    socket_path: Path  # the local control socket, which is used if `url` is ''
+    url: str = ""  # http(s)://host:port
+    token_file: Path | None = None  # has the bearer token for `url`
+    # A PEM file with the certificates to trust for https. None trusts the operating system's.
     ca_file: Path | None = None
-    timeout_s: float = 30.0
+    timeout_s: float = 30.0  # for each socket operation
     job: str = ""  # the name or id of the job that calls refer to; '' for the job in training
 
     @property
@@ -189,9 +181,7 @@ class Target(NamedTuple):
 
 
 def laboratory_folder() -> Path | None:
-    """Return the folder of this simulated peer if the script runs in the *laboratory*, gossipd's
-    simulator; else None.
-    """
+    """Return the folder of this simulated peer if the script runs in the laboratory; else None."""
     folder = os.environ.get(LABORATORY)
     return Path(folder) if folder else None
 
@@ -339,9 +329,7 @@ def request(
 
 
 class _PassingSocket:
-    """Wraps a socket for `HTTPConnection`, and attaches a file descriptor to the first bytes that
-    are sent.
-    """
+    """A socket for `HTTPConnection` that sends a file descriptor with its first bytes."""
 
     def __init__(self, sock: socket.socket, descriptor: int) -> None:
         self._socket = sock

@@ -1,5 +1,7 @@
-"""Chooses the number of threads for gossipd's child processes. In a container or a cluster job, a
-process may use only some of the machine's cores, but PyTorch would start a thread for every core.
+"""Chooses the number of threads for gossipd's child processes.
+
+In a container or a cluster job, a process may use only some of the machine's cores, but PyTorch
+would start a thread for every core.
 """
 
 from __future__ import annotations

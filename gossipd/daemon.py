@@ -1,9 +1,10 @@
-"""Defines `Daemon` and `connect`, with which a Python program controls a running daemon through its
-API.
+"""Defines `Daemon` and `connect`, with which a Python program controls a running daemon.
 
-daemon = gossipd.connect()                      # the daemon of this user
-daemon.call("train.status")["round"]
-for event in daemon.events("member."): ...
+For example:
+
+    daemon = gossipd.connect()                      # the daemon of this user
+    daemon.call("train.status")["round"]
+    for event in daemon.events("member."): ...
 """
 
 from __future__ import annotations

@@ -1,13 +1,11 @@
-"""Starts a daemon as a background process, and waits until it is ready. `gossipd.start` and the
-commands `gossipd run`, `gossipd open` and `gossipd local` use this.
+"""Starts a daemon as a background process, and waits until it is ready.
 
 Rules kept here:
 - the daemon has its own session, so neither Ctrl-C nor an interrupted notebook cell reaches it;
-- its flags are passed through a pipe (`cli.child`), because they may contain a *ticket*, the secret
-  that admits a peer to a network. Other users could read a ticket on a command line, and a job's
-  code could read it in the environment;
-- all its output goes to the log file in its data directory. That includes the *announcement*, a
-  JSON line which says that the daemon is ready;
+- its flags are passed through a pipe (`cli.child`), because they may contain a ticket. Other users
+  could read a ticket on a command line, and a job's code could read it in the environment;
+- all its output goes to the log file in its data directory. That includes the *announcement*, the
+  JSON line that `gossipd start --json` prints when the daemon is ready;
 - a start that fails or is interrupted leaves no process behind.
 """
 
@@ -69,7 +67,6 @@ class DaemonLog:
     def __init__(self, path: Path, offset: int) -> None:
         self.path = path
         self.announcements: list[dict[str, Any]] = []
-        """The JSON objects that `gossipd start --json` has printed when it was ready."""
         self._offset = offset
         self._other_lines: deque[str] = deque(maxlen=SHOWN_LINES)
 
@@ -114,12 +111,10 @@ def _announcement_in(line: str) -> dict[str, Any] | None:
 
 @dataclass(frozen=True, slots=True)
 class DaemonProcess:
-    """A daemon that is ready. `facts` is its announcement, the JSON object that `gossipd start
-    --json` prints.
-    """
+    """A daemon that is ready."""
 
     process: subprocess.Popen[bytes]
-    facts: dict[str, Any]
+    facts: dict[str, Any]  # its announcement
     log: DaemonLog
 
 

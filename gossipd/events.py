@@ -1,10 +1,4 @@
-"""Subscribes to a daemon's events, such as a member joining or a round ending, over a blocking
-websocket to its control API. `Daemon.events` and `gossipctl` use this.
-
-A `Target` says how to reach the daemon. "Event" has two meanings here. `follow` yields the daemon's
-events (`DaemonEvent`). Inside `Websocket`, an `Event` is one of the library wsproto, such as a
-received text or a ping. wsproto does no I/O: it only turns bytes into its events, and back.
-"""
+"""Follows a daemon's events, such as a member joining, over a blocking websocket to its API."""
 
 from __future__ import annotations
 
@@ -69,7 +63,10 @@ def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[Daemon
 
 
 class Websocket:
-    """A blocking client websocket of text messages."""
+    """A blocking client websocket of text messages.
+
+    wsproto does no I/O: it only turns bytes into its own events, such as a ping, and back.
+    """
 
     def __init__(self, target: Target, host: str, headers: dict[str, str]) -> None:
         """Connect, and send the handshake's request. `send` reads the daemon's answer."""

@@ -1,10 +1,9 @@
-"""Converts floats to integers and back, so that a sum over several peers is exact. Integer addition
-does not depend on the order of its terms, so every peer gets the same bits. `gossipd.total` and a
-study's statistics use this. A *site* is one peer of a study.
+"""Converts floats to integers and back, so that a sum over several sites is exact.
 
-A float is written as three integer *digits*, with the place values in UNITS. Together they cover
-the whole range that statistics need. So the sites need not agree on a scale, which would reveal
-their largest values.
+Integer addition does not depend on the order of its terms, so every site gets the same bits. A
+float is written as three integer *digits*, with the place values in UNITS. Together they cover the
+whole range that statistics need. So the sites need not agree on a scale, which would reveal their
+largest values.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""Makes a trainer of MONAI or Ignite a gossipd peer:
+"""Makes a trainer of MONAI or Ignite a gossipd peer.
 
     SupervisedTrainer(…, train_handlers=[GossipHandler()])    # MONAI
     GossipHandler(model, optimizer).attach(trainer)           # any engine of Ignite
 
-The *run* is the training by all peers. At the peer that has submitted the job, the trainer's epochs
-set the run's length. MONAI's LrScheduleHandler follows the run's progress, and the trainer's
-`run()` returns with the *joint model*, the final model that all peers share
+At the leader, the trainer's epochs set the run's length. MONAI's LrScheduleHandler follows the
+run's progress, and the trainer's `run()` returns with the final joint model
 (`gossipd.trainers.run`).
 
 For each event, this handler runs before all other handlers. So after the last iteration, the last
@@ -88,8 +87,6 @@ class GossipHandler:
         self._has_begun = True
         resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
-        # Propose the trainer's remaining steps as the run's length. The proposal counts only if
-        # this peer begins the run.
         if "steps" not in self._options:
             # `founding_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
             # because segmentation models are often really trained for a thousand epochs.
@@ -97,8 +94,7 @@ class GossipHandler:
                 self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
-        # Call `step` once before the first batch. This tells the peer that `step` will be called
-        # after each batch. So an exchange of weights waits for that call, which reports the loss.
+        # This early call makes each exchange wait for the `step` that reports the batch's loss.
         peer.step()
         if peer.is_in_job or peer.finished:
             wanted_steps = self._options.get("steps", self._wanted_steps)
@@ -140,8 +136,7 @@ class GossipHandler:
         called."""
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
-        # `round_s` is set if rounds last a fixed time. The number of steps is then not known in
-        # advance, so the trainer must not stop at its own limits.
+        # With rounds by the clock, the number of steps is not known in advance.
         if self.peer.round_s and self.peer.is_in_job:
             _raise_limits(engine.state)
         if engine.state.iteration == _wanted_iterations(engine.state):
@@ -192,7 +187,7 @@ def _handlers(engine: Any) -> dict[Any, list[Any]]:
 
 
 def _wanted_iterations(state: Any) -> int:
-    """Return the number of iterations that the trainer plans; 0 if the data have no length."""
+    """Return the number of iterations that the trainer wants; 0 if the data have no length."""
     return getattr(state, "max_iters", 0) or (state.max_epochs or 0) * (state.epoch_length or 0)
 
 

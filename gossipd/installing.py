@@ -1,8 +1,7 @@
-"""Builds the pip command that installs one of gossipd's optional dependencies (an *extra*). Error
-messages show this command when a library is missing.
+"""Builds the pip command that an error message shows when an optional dependency is missing.
 
 gossipd is not on PyPI, so the command never asks for gossipd by name. It names the clone or the
-wheel from which gossipd was installed (PEP 610), or else the extra's libraries themselves.
+wheel from which gossipd was installed (PEP 610), or else the missing libraries themselves.
 
 The command contains paths of this machine. So it is shown only to the local user, and is never sent
 to another peer. Building it reads files, so do not build it at import time for a constant.
@@ -74,9 +73,7 @@ def _from_origin(direct_url: str, extra: str) -> list[str]:
 
 
 def _libraries(requirements: list[str], extra: str) -> list[str]:
-    """Return the requirements of an extra, including the requirements of the extras that it refers
-    to.
-    """
+    """Return the requirements of an extra, and of the extras that it refers to."""
     libraries = []
     for line in requirements:
         requirement, _, marker = line.partition(";")

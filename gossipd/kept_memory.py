@@ -1,5 +1,4 @@
-"""A pool of shared memory blocks, in which this program passes large tensors to its daemon
-(`gossipd.averaging`).
+"""A pool of shared memory blocks, in which `gossipd.averaging` passes tensors to the daemon.
 
 New pages take three times as long to fill as used pages, so a block is kept for the next call.
 

@@ -1,12 +1,8 @@
 """Makes a Lightning Trainer a gossipd peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The *run* is the training by all peers. At the peer that has submitted the job, the Trainer's epochs
-or `max_steps` set the run's length. With `max_epochs=-1`, the job sets it. The Trainer's schedulers
-follow the run's progress, and `fit()` returns with the *joint model*, the final model that all
-peers share (`gossipd.trainers.run`).
-
-If the job's rounds go *by the clock*, they last a fixed time. Then the callback keeps raising the
-Trainer's limits, so that it trains until the run ends.
+At the leader, the Trainer's epochs or `max_steps` set the run's length. With `max_epochs=-1`, the
+job sets it. The Trainer's schedulers follow the run's progress, and `fit()` returns with the final
+joint model (`gossipd.trainers.run`).
 """
 
 from __future__ import annotations
@@ -88,16 +84,13 @@ class GossipCallback(Callback):
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         defaults = _attach_defaults(trainer, pl_module)  # the user's options override these
-        # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
-        # this peer begins the run.
         if "steps" not in self._options and not trainer.fast_dev_run:
             epochs = self._wanted_step_count / _epoch_steps(trainer)
             defaults["steps"] = founding_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
-        # Call `step` once before the first batch. This tells the peer that `step` will be called
-        # after each batch. So an exchange of weights waits for that call, which reports the loss.
+        # This early call makes each exchange wait for the `step` that reports the batch's loss.
         peer.step()
         if peer.is_in_job or peer.finished:
             # Lightning stops at whichever limit comes first, so the advice names both.
@@ -123,7 +116,7 @@ class GossipCallback(Callback):
         if self.peer is None or not self.peer.is_in_job:
             return
         # Convert the run's progress into the Trainer's steps. For example, halfway through the run,
-        # a Trainer that has planned 1,000 steps is at step 500 of its schedule.
+        # a Trainer that wants 1,000 steps is at step 500 of its schedule.
         steps = (
             self.peer.steps_done * (self._wanted_step_count or self.peer.steps) // self.peer.steps
         )
@@ -143,8 +136,7 @@ class GossipCallback(Callback):
         if loss is not None and pl_module.automatic_optimization:
             loss = loss * trainer.accumulate_grad_batches
         self.peer.step(loss=loss)
-        # `round_s` is set if rounds go by the clock. The number of steps is then not known in
-        # advance, so the Trainer must not stop at its own limits.
+        # With rounds by the clock, the number of steps is not known in advance.
         if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
             self._raise_limits(trainer, trainer.current_epoch, trainer.global_step)
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
@@ -240,7 +232,7 @@ def _epoch_steps(trainer: Any) -> float:
 
 
 def _wanted_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
-    """Return the optimizer steps that the Trainer plans; 0 if they have no end. Lightning's
+    """Return the optimizer steps that the Trainer wants; 0 if they have no end. Lightning's
     `max_steps` counts the steps of all optimizers, whereas gossipd counts the steps of one
     optimizer.
     """

@@ -1,5 +1,6 @@
-"""Finds the pages of gossipd's manual, for the command `gossipd manual`. The pages are Markdown
-files, which a wheel includes (see setup.py). In a clone, they are in `docs/`.
+"""Finds the manual's Markdown pages, for the command `gossipd manual`.
+
+A wheel includes them (see setup.py). In a clone, they are in `docs/`.
 """
 
 from __future__ import annotations

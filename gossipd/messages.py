@@ -1,9 +1,7 @@
-"""Defines `Message`, the text that tells a user about a problem, together with its *remedies*: the
-things that the user can do about it. The user is called the *owner* of the peer.
+"""Defines `Message`: a finding and its remedies, worded for the terminal and for the page.
 
-An owner reads a message either in a terminal or on the *page*, gossipd's interface in the browser.
-The remedies differ: a terminal has flags, and the page has form fields. So the code that finds a
-problem writes both wordings:
+A terminal has flags, and the page has form fields. So the code that finds a problem writes both
+wordings:
 
     Message(
         "1.234 may be a fraction or a thousand",
@@ -33,16 +31,11 @@ Tone = Literal["good", "quiet", "attention"]
 
 @dataclass(frozen=True, slots=True)
 class Remedy:
-    """One thing that the owner can do.
-
-    - `terminal`: the wording for a terminal; '' if the remedy is impossible there;
-    - `page`: the wording for the page; '' if the remedy is impossible there;
-    - `field`: the name of the page's form field for this remedy, or ''.
-    """
+    """One thing that the owner can do. A wording is '' where the remedy is impossible."""
 
     terminal: str
     page: str
-    field: str = ""
+    field: str = ""  # the page's form field for this remedy, if it has one
 
 
 @dataclass(frozen=True, slots=True, init=False)

@@ -1,8 +1,6 @@
-"""Implements `gossipd.part` and `gossipd.split`. They give a training script its own *part* of a
-data set when all peers run on one machine and have the same files.
+"""Implements `gossipd.part` and `gossipd.split`, which give a script its part of a data set.
 
-That happens with `gossipd local`, and in the *laboratory*, gossipd's simulator. Each simulated peer
-is called an *owner*.
+They are for trials and the laboratory, where all owners have the same files.
 """
 
 from __future__ import annotations

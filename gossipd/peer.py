@@ -1,22 +1,16 @@
-"""Defines `Peer`, the object that a training script gets from `gossipd.attach` and calls in its
-loop. It decides which of the script's steps count.
+"""Defines `Peer`, which a training script gets from `gossipd.attach` and calls in its loop.
 
-A *turn* is the script's local training in one round. `gossipd.script.turns.driver` exchanges the
-weights when a turn's steps are done. The *learner* is the daemon's process that mixes the script's
-weights with those of other peers. A *private* script trains with differential privacy
-(`gossipd.private`).
+It decides which of the script's steps count. `gossipd.script.turns.driver` exchanges the weights
+when a turn's steps are done.
 
 Rules kept here:
 - if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
   the calls of `Peer.step`;
 - the exchange happens right after a turn's last optimizer step. But if the script calls `Peer.step`
   after each optimizer step, the exchange waits for that call, which brings the loss;
-- a private script calls `may_step` before each step;
+- a private script (`gossipd.private`) calls `may_step` before each step;
 - a peer that has left its job keeps no reference to the model, so the model is freed when the
   script drops it.
-
-A *run* is one training of the job. Rounds *by the clock* last a fixed time instead of a fixed
-number of steps.
 """
 
 from __future__ import annotations
@@ -79,24 +73,15 @@ MAY_BE_CAPTURED = (
 
 @dataclass(frozen=True)
 class _Training:
-    """All parts of a peer that refer to the script's tensors, optimizers or processes.
-
-    - `trained`: the script's model, with the tensors that are exchanged;
-    - `optimizers`: None if `attach` was given no optimizer;
-    - `handover`: copies the weights to the learner, and the mixed weights back;
-    - `connection`: carries the messages to and from the learner;
-    - `evaluations`: calls the script's `evaluate`;
-    - `turns`: counts the steps of each turn, and answers the learner's messages;
-    - `late_edits`: notices a script that changes its weights after the optimizer's step.
-    """
+    """Everything in a peer that refers to the script's tensors, optimizers or processes."""
 
     trained: TrainedModel
-    optimizers: Optimizers | None
-    handover: Handover
-    connection: Connection
+    optimizers: Optimizers | None  # None if `attach` was given no optimizer
+    handover: Handover  # copies the weights to the learner, and the mixed weights back
+    connection: Connection  # to the learner
     evaluations: Evaluations
-    turns: Turns
-    late_edits: LateEdits | None
+    turns: Turns  # counts the steps of each turn, and answers the learner's messages
+    late_edits: LateEdits | None  # notices changes of the weights after the optimizer's step
 
 
 class Peer:
@@ -122,7 +107,7 @@ class Peer:
           connected to the learner;
         - `attach`: connects to the learner, and raises NotRunning if there is no daemon. It is None
           for a script that trains alone;
-        - `steps`: the number of steps that the script plans; 0 if it is unknown;
+        - `steps`: the number of steps that the script wants; 0 if it is unknown;
         - `evaluate`: returns metrics of the current weights;
         - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
           model;
@@ -196,7 +181,7 @@ class Peer:
         # A script that attaches to a finished run must not change that run's stored metrics.
         if not self.finished and ranks.is_first:
             self._late_reports = late_reports
-        # The version changes whenever the network or a rollback of bad steps changes the weights.
+        # This counter changes whenever the network or a rollback of bad steps changes the weights.
         self._seen_weights_version = turns.weights_version
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
@@ -395,7 +380,7 @@ class Peer:
     def end(self) -> None:
         """Train no further, and leave the last model to the daemon, which mixes it with those of
         the others until the job is finished. A script that ends without an error does this."""
-        # The laboratory (gossipd's simulator) still needs the script for its evaluations.
+        # The laboratory still needs the script for its evaluations.
         if laboratory_folder() is not None:
             self.wait()
         elif self.is_in_job and self._turns.end_training(leaves=True):

@@ -16,7 +16,7 @@ from typing import Any, TextIO, TypeVar, cast
 
 Answer = TypeVar("Answer")
 
-# Matches a run of characters without line ends and tabs.
+# Matches a stretch of text without line ends and tabs.
 BETWEEN_SPACING = re.compile(r"[^\n\t]+")
 
 
@@ -50,9 +50,7 @@ def escaping(stream: TextIO | None) -> TextIO:
 
 
 def unescaped(stream: TextIO) -> TextIO:
-    """Return the original stream behind a result of `escaping`. Any other stream is returned
-    unchanged.
-    """
+    """Return the original stream behind a result of `escaping`, and any other stream as it is."""
     return stream.below if isinstance(stream, _Escaping) else stream
 
 

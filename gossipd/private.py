@@ -1,9 +1,9 @@
-"""Adds differential privacy (DP-SGD) to a training script: call `peer, model, optimizer, loader =
-attach(model, optimizer, loader)`, then train as usual. It needs opacus.
+"""Adds differential privacy (DP-SGD) to a training script. It needs opacus.
 
-Each record's gradient is clipped, and noise is added to the sum, as the network's job says. The
-daemon counts the steps against its privacy budget before they are taken
-(docs/protection/privacy.md).
+    peer, model, optimizer, loader = attach(model, optimizer, loader)    # then train as usual
+
+The job sets the clipping norm and the noise. The daemon counts the steps against its privacy budget
+before they are taken (docs/protection/privacy.md).
 
 Rules kept here:
 - an attacker who knows the random numbers could remove the noise. So they come from a stream cipher
@@ -174,7 +174,7 @@ def attach(
     _use_secret_noise(dp_optimizer, secret)
 
     def on_turn(message: Message) -> None:
-        """Take the noise and the clipping norm from the daemon's message that starts a round."""
+        """Take the noise and the clipping norm from the message that starts a turn."""
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
         dp_optimizer.noise_multiplier = message["noise"]

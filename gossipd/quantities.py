@@ -29,9 +29,7 @@ def factor_in_words(factor: float) -> str:
 
 
 def plan_in_words(plan: ExchangePlan) -> str:
-    """Describe how gossipd compresses and schedules the exchanges of a model on a slow connection:
-    '2.5 bits a weight every 2 rounds, overlap of 9 steps'.
-    """
+    """Describe a plan: '2.5 bits a weight every 2 rounds, overlap of 9 steps'."""
     text = f"{plan['bits']:.2g} bits a weight" if plan["bits"] else "whole models"
     if plan["rounds"] > 1:
         text += f" every {plan['rounds']} rounds"

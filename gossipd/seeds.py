@@ -1,5 +1,4 @@
-"""Derives a separate, reproducible random generator for each purpose, from three values: the job's
-`seed`, the index of the peer's *part* of the data, and a name for the *purpose*.
+"""Derives reproducible random generators from the job's seed, a part's index and a purpose.
 
 Rules kept here:
 - a generator's seed is a BLAKE2b digest of the three values, so it is equal on every machine and in

@@ -1,7 +1,6 @@
 """Splits one data set into parts, one for each simulated peer, in IID and non-IID ways.
 
-gossipd's simulator and its daemons use these functions for a job's table [partition], and scripts
-use them through `gossipd.split`.
+These are the splits of a job's table [partition], and of `gossipd.split`.
 
 Rules kept here:
 - each function in RULES takes the labels, int64 [n], and returns the sample indices of each part,

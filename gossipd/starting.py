@@ -1,11 +1,7 @@
-"""Implements `gossipd.start`, which starts a daemon from a Python program or a notebook, and
-returns an object that controls it. A *ticket* is the secret text that admits a peer to a network.
-
-A `Target` says how to reach a daemon's control API, and `call` calls a method of that API. A
-*detached* daemon is one that outlives the program.
+"""Implements `gossipd.start`, which starts a daemon from a Python program or a notebook.
 
 Rules kept here:
-- the daemon ends with the program, however the program ends, unless the daemon is detached;
+- without `detach`, the daemon ends with the program, however the program ends;
 - only the process that has started a daemon stops it;
 - the end of a `with` block stops the daemon only if that call of `start` has started it.
 """
@@ -149,7 +145,6 @@ def start(
     if is_running(target):
         return _reuse(target, settings, tickets)
 
-    # Otherwise start a new daemon.
     if previous := _children.get(folder.resolve()):
         previous.stop()  # it may still run if a notebook cell has deleted its directory
     process = _launch(

@@ -1,13 +1,8 @@
-"""Implements `gossipd.total`, which adds an array over all *sites* of a study
-(docs/studies/totals.md). A site is one participating peer, such as a hospital.
+"""Implements `gossipd.total`, which adds an array over all sites of a study.
 
 Each site's script calls `total` in the same order, so the calls are matched by their running
-number. The daemons add the sites' arrays as integers. With more than two sites, they use secure
-aggregation, so no site sees another's array. Floats are converted to integers by
-`gossipd.fixed_point`.
-
-A *study* is a job among named sites, and a *run* is one execution of that job. A site's *terms* are
-its summands.
+number. The daemons add the arrays as integers (`gossipd.fixed_point`). With more than two sites,
+they use secure aggregation. See docs/studies/totals.md.
 """
 
 from __future__ import annotations
@@ -31,12 +26,10 @@ PIECE = 1 << 18  # the most integers in one call to the daemon, so that they fit
 
 @dataclass
 class _Position:
-    """The id of the job's current run ('' before the first total), and the running number of this
-    process's next total.
-    """
+    """Where this process is in the sequence of totals."""
 
-    run: str = ""
-    number: int = 0
+    run: str = ""  # the id of the job's version; '' before the first total
+    number: int = 0  # the running number of the next total
 
 
 _position = _Position()
@@ -74,19 +67,16 @@ def total(array: Any) -> Any:
 
 
 def _total_of_floats(values: NDArray[np.float64]) -> NDArray[np.float64]:
-    """Add floats over all sites: convert each to integer digits, add these, and convert back."""
     if not (np.abs(values) < LARGEST).all():
         raise ValueError("gossipd.total adds finite numbers within ±3e26; leave out missing values")
     return floats_of(_total_of_integers(digits_of(values), "floats"))
 
 
 def _total_of_integers(values: NDArray[Any], kind: str) -> NDArray[np.int64]:
-    """Add an integer array over all sites. `kind` says whether it stands for "integers" or for
-    "floats".
-    """
+    """Add an integer array over all sites. `kind` is what it stands for: "integers" or "floats"."""
     flat = values.astype("<i8").ravel()
     label = f"{kind} {values.shape}"
-    # Each piece is a total of its own, and replaces this site's terms. An empty array takes one
+    # Each piece is a total of its own, which overwrites it in `flat`. An empty array takes one
     # call too.
     for at in range(0, max(1, flat.size), PIECE):
         flat[at : at + PIECE] = np.frombuffer(_ask(flat[at : at + PIECE].tobytes(), label), "<i8")
@@ -100,8 +90,7 @@ def _ask(terms: bytes, label: str) -> bytes:
     daemon = connect()
     text = base64.b64encode(terms).decode()
     last_reason = ""
-    # Repeat the call until the sum is there, and print each new reason for the wait. Give up if a
-    # scheduler has told this script to end.
+    # Repeat the call until the sum is there, and print each new reason for the wait.
     while True:
         refuse_if_preempted()
         answer = daemon.call(

@@ -1,15 +1,13 @@
 """Makes Hugging Face's Trainer a gossipd peer: `Trainer(…, callbacks=[GossipCallback()])`.
 
-The *run* is the training by all peers, and a *turn* is the Trainer's steps in one round. At the
-peer that has submitted the job, the Trainer's epochs or `max_steps` set the run's length. The
-Trainer's schedule follows the run's progress, and `train()` returns with the *joint model*, the
-final model that all peers share (`gossipd.trainers.run`). Without a network (GOSSIPD_ALONE=1), the
-Trainer behaves as it would without the callback.
+At the leader, the Trainer's epochs or `max_steps` set the run's length. The Trainer's schedule
+follows the run's progress, and `train()` returns with the final joint model
+(`gossipd.trainers.run`). With GOSSIPD_ALONE=1, the Trainer behaves as it would without the
+callback.
 
-If the job's rounds go *by the clock*, they last a fixed time, and the Trainer must be able to go on
-beyond its own steps. But it fixes its number of epochs before it tells a callback that training
-begins. So the callback raises `max_steps` when the Trainer is built, and restores the value when
-training begins.
+With rounds by the clock, the Trainer must be able to go on beyond its own steps. But it fixes its
+number of epochs before it tells a callback that training begins. So the callback raises `max_steps`
+when the Trainer is built, and restores the value when training begins.
 """
 
 from __future__ import annotations
@@ -60,7 +58,6 @@ class GossipCallback(TrainerCallback):
         self._turn_began_at = 0  # the Trainer's step at which that turn began
         # The Trainer's step at its last log of the loss.
         self._logged_at = 0
-        # Whether the weights are exchanged at the Trainer's next log.
         self._exchanges_at_next_log = False
         self._is_in_network = False  # false if the script trains alone
         self._joint_steps: set[int] = set()  # the steps whose checkpoints have a joint model
@@ -101,8 +98,7 @@ class GossipCallback(TrainerCallback):
             scheduled_steps = state.max_steps
         defaults = self._attach_defaults(args, state, context)
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        # Call `step` once before the first batch. This tells the peer that `step` will be called
-        # after each step. So an exchange of weights waits for that call, which reports the loss.
+        # This early call makes each exchange wait for the `step` that reports the turn's loss.
         peer.step()
         self._logged_at = self._turn_began_at = state.global_step
         self._turn_loss_sum = 0.0
@@ -138,8 +134,6 @@ class GossipCallback(TrainerCallback):
             "tokenizer": _tokenizer(context),
             "evaluate": evaluation.of_transformers(state),
         }
-        # Propose the Trainer's remaining steps as the run's length. The proposal counts only if
-        # this peer begins the run.
         if "steps" not in self._options:
             epochs = state.num_train_epochs if isinstance(data, Sized) else 0
             defaults["steps"] = founding_steps(
@@ -179,9 +173,7 @@ class GossipCallback(TrainerCallback):
             self._step(args, control, None)
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Any = None, **context: Any) -> None:
-        """Report the metrics that the Trainer logs. The logged loss is the mean since the previous
-        log.
-        """
+        """Report the metrics that the Trainer logs. Its loss is the mean since the previous log."""
         figures = {name: value for name, value in (logs or {}).items() if _is_number(value)}
         loss = figures.pop("loss", None)
         if self.peer is None:

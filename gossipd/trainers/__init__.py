@@ -1,1 +1,4 @@
-"""What the callbacks for Hugging Face, Lightning and Ignite share. Imports none of them."""
+"""What the callbacks for Hugging Face, Lightning and Ignite share. Start reading at `run`.
+
+A *trainer* is the training loop of such a library. This folder imports none of these libraries.
+"""

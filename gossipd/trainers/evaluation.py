@@ -19,7 +19,9 @@ SPEEDS = ("runtime", "per_second", "preparation_time", "compilation_time")
 
 
 def of_transformers(state: Any) -> Evaluate | None:
-    """Return `evaluate` for the running Trainer with this state; None if it needs or has none."""
+    """Return `evaluate` for the running Trainer with this state.
+
+    Returns None outside the laboratory, or if the Trainer has no evaluation set."""
     if laboratory_folder() is None:
         return None
     # A callback is not told its Trainer, but is called by it.
@@ -40,13 +42,16 @@ def of_transformers(state: Any) -> Evaluate | None:
 
 
 def of_lightning(trainer: Any) -> Evaluate | None:
-    """Return `evaluate` for a Trainer within `fit`; None if it needs or has none."""
+    """Return `evaluate` for a Trainer within `fit`.
+
+    Returns None outside the laboratory, or if the Trainer does not validate."""
     if laboratory_folder() is None or not trainer.enable_validation:
         return None
 
     def evaluate() -> dict[str, float]:
         stage = trainer.state.stage
-        # Lightning validates only between batches, and so resets what it knows of the open one.
+        # Lightning validates only between batches, so validation resets the current batch's
+        # logging state. Restore that afterwards.
         logging_state = vars(trainer._logger_connector)  # noqa: SLF001
         of_batch = dict(logging_state)
         trainer.validating = True

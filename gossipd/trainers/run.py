@@ -1,25 +1,15 @@
-"""Code that gossipd's callbacks for Lightning, transformers and Ignite share: it fits a trainer's
-number of steps to the network's run, and waits for the end of that run.
+"""Relates a trainer's number of steps to the run's length, and waits for the end of the run.
 
-Terms:
-- a *trainer* is a library's training loop, and its *plan* is the number of steps that the script
-  has asked for;
-- a *run* is one training of a job by all peers. The trainer of the peer that submitted the job
-  *founds* the run, and so decides its length;
-- the *joint model* is the final model, which all peers share;
-- rounds *by the clock* last a fixed time instead of a fixed number of steps.
-
-`peer` is the object that `gossipd.attach` returns: the script's connection to its daemon. A
-callback calls `founding_steps` before it attaches, `tell_run_length` after it has attached, and
-`wait_for_joint_model` when the trainer has stopped. `say` prints a line for the user.
+A callback calls `founding_steps` before it attaches, `tell_run_length` after it has attached, and
+`wait_for_joint_model` when the trainer has stopped.
 
 Rules kept here:
-- a trainer never takes more steps than its script has planned. If its steps end before the run
-  does, or it stops early, it waits, and its daemon goes on averaging with other peers;
-- rounds by the clock are the exception. There the plan only shapes the learning rate schedule, and
-  the trainer trains as long as the run lasts. Otherwise the fastest machine would finish early, and
-  its data would be missing from most rounds;
-- when training returns, the script has the joint model, or it prints that it does not.
+- a trainer never takes more steps than its script wants. If its steps end before the run does, or
+  it stops early, it waits, and its daemon goes on averaging with other peers;
+- rounds by the clock are the exception. There the wanted steps only shape the learning rate
+  schedule, and the trainer trains as long as the run lasts. Otherwise the fastest machine would
+  finish early, and its data would be missing from most rounds;
+- when training returns, the script has the final joint model, or it prints that it does not.
 """
 
 from __future__ import annotations
@@ -35,8 +25,8 @@ NOT_JOINT = (
     "the model in this script is NOT the network's final one. To get that, start the script again"
     " beside its daemon, or use gossipctl model export when the run has ended"
 )
-# A plan with at least this many steps or epochs means "train until the job ends", and is not used
-# as the run's length. The manual of 0.1.0 advised such plans.
+# At least this many steps or epochs mean "train until the job ends", and are not used as the run's
+# length. The manual of 0.1.0 advised such numbers.
 ENDLESS_STEPS = 1_000_000
 ENDLESS_EPOCHS = 1_000
 
@@ -44,8 +34,9 @@ ENDLESS_EPOCHS = 1_000
 def founding_steps(
     wanted_steps: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
 ) -> int:
-    """Return the number of steps for a run that this trainer founds, or 0 to keep the job's own
-    length.
+    """Propose the trainer's remaining steps as the run's length, or 0 to keep the job's length.
+
+    The proposal counts only at the leader, when it begins the run.
 
     `wanted_steps` is the trainer's total number of steps, and `epochs` is the same length in
     epochs. `resumed_at` is the step of the checkpoint from which it resumes, or 0. `callback` is
@@ -63,10 +54,10 @@ def founding_steps(
 def tell_run_length(
     peer: Peer, *, wanted_steps: int, resumed_at: int, remedy: str = "set max_steps={}"
 ) -> None:
-    """Print how the trainer's plan differs from the run's length.
+    """Print how the trainer's number of steps differs from the run's length.
 
     `wanted_steps` is the trainer's total number of steps, or 0 if it has no end. `remedy` tells the
-    user how to plan more steps, and has `{}` in place of their number.
+    user how to get more steps, and has `{}` in place of their number.
     """
     if peer.finished:
         say("the run has ended already: this trainer takes its final model, and does not train")
@@ -83,11 +74,9 @@ def tell_run_length(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
-    # Compare the steps that remain in the trainer's plan with those that remain in the run.
+    # Compare the steps that remain.
     trainer_steps = wanted_steps - resumed_at
     run_steps = peer.steps - peer.steps_done
-    # `round_s` is the length of a round by the clock, in seconds. With such rounds, the trainer
-    # trains as long as the run lasts, so the numbers of steps do not matter.
     if peer.round_s:
         say(f"the rounds go by the clock, {peer.round_s:g} s each, and the schedule follows them")
     elif wanted_steps and trainer_steps < run_steps:

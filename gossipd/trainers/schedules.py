@@ -1,7 +1,7 @@
-"""Keeps a torch learning rate scheduler at the position of the network's training, instead of at
-the scheduler's own count of steps. The two differ if a peer joins late, repeats a round, or takes a
-different number of steps than other peers. gossipd's callbacks for trainers such as Lightning use
-this.
+"""Makes a torch learning rate scheduler follow the run's progress, not its own count of steps.
+
+The two differ if a peer joins late, repeats a round, or takes a different number of steps than
+other peers.
 
 The trainer still steps the scheduler as usual. Before each optimizer step, `move_to` corrects the
 position. It moves forwards with the scheduler's own `step`, and backwards by restoring the state
@@ -18,9 +18,7 @@ SCHEDULED = ("lr", "momentum", "betas")
 
 
 def can_follow(scheduler: object) -> bool:
-    """Check whether a scheduler's rates depend only on its count of steps, so that `Schedule` can
-    move it.
-    """
+    """Check whether a scheduler's rates depend only on its count of steps."""
     from torch.optim.lr_scheduler import LRScheduler, ReduceLROnPlateau
 
     is_counting = isinstance(scheduler, LRScheduler) and hasattr(scheduler, "last_epoch")
@@ -65,7 +63,7 @@ class Schedule:
 
     def _restore(self) -> None:
         self._scheduler.load_state_dict(self._state)
-        # A script may have added groups since.
+        # A script may have added parameter groups since.
         for group, kept in zip(self._scheduler.optimizer.param_groups, self._groups, strict=False):
             group.update(kept)
 

@@ -1,5 +1,6 @@
-"""The files of a *trial*, in which several owners run one script on one machine.
+"""Keeps the files of a trial's scripts apart. Start reading at `folders`.
 
-In a comparison, each owner of each way has a *mirror*: a folder that looks like the user's files,
-and takes what that owner writes. In other trials they share the folder, and only report writes.
+In a *comparison* (`gossipd local --compare`), each owner of each way has a *mirror*: a folder that
+looks like the user's files, and takes what that owner writes. In other trials, the owners share the
+user's folder, and their writes are only reported.
 """

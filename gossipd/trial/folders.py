@@ -59,10 +59,11 @@ class Mirrors:
         return mirror
 
     def share_downloads(self, first: Mirror, *, until: float) -> None:
-        """Give all later owners the large files and folders that the first one has created, or each
-        would download its data again. They also get the small ones beside these, such as an index.
-        What has changed after the Unix time `until` may depend on that owner's part, and stays its
-        own."""
+        """Give all later owners the large files and folders that the first owner has created.
+
+        Otherwise each would download its data again. They also get the small files beside these,
+        such as an index. What has changed after the Unix time `until` may depend on the first
+        owner's part, and is not shared."""
         if self._prepared_paths is not None:
             return
         self._prepared_paths = []
