@@ -1,9 +1,6 @@
-"""Collects notes for the user after a simulated run of a training script.
+"""Tells the user of warnings and likely mistakes after a simulated run of a script.
 
-The *laboratory* simulates all peers of a job on one machine. Each simulated peer, an *owner*, runs
-the user's script in a process whose output the user does not see. So `learner.lab.script_run`
-reports the warnings from that output, and other likely mistakes, as notes. A script's `proposal` is
-what it has reported about itself before the run. The *guard* is a peer's check of its own updates.
+The user does not see the output of the owners' processes, so its warnings are repeated here.
 """
 
 from __future__ import annotations

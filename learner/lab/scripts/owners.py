@@ -1,11 +1,5 @@
 """Starts the scripts of a simulated run, and controls each one through a trainer.
 
-The *laboratory* simulates all peers of a job on one machine. A *script* is a user's own training
-program. An *owner* is one simulated peer, with its own process of the script. A script *attaches*
-when it calls `gossipd.attach`, which connects it to its trainer here. A *turn* is the steps that a
-script takes in one round. A run that *pools* averages all owners' gradients in every step, as a
-baseline. `learner.lab.script_run` calls `open_owners`.
-
 Rules kept here:
 - the first owner's script starts alone, so that only one process downloads data or reports a
   mistake. Like the leader of a real network, it decides the run's length and gives the initial
@@ -71,8 +65,7 @@ NO_EVALUATE = (
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """What a script reports about itself before the run
-    (`gossipd.script.laboratory.attachment`)."""
+    """A script's proposal, as `gossipd.script.laboratory.attachment` writes it."""
 
     job: dict[str, Any]  # the job's table, with the script's number of rounds and steps
     uncorrected: str  # why the script cannot correct its gradients for SCAFFOLD; '' if it can
@@ -80,7 +73,7 @@ class Proposal:
     has_gradients: bool  # whether its model has PyTorch parameters that need gradients
     has_single_steps: bool  # whether it can stop after any step; a Flower client cannot
     asked_for_part_at: float  # when it has called `gossipd.part` or `gossipd.split`; 0 for never
-    steps: int  # the number of steps that it plans; 0 if that is unknown
+    steps: int  # the number of steps that it wants; 0 if that is unknown
 
     @classmethod
     def read(cls, folder: Path) -> Proposal:
@@ -91,9 +84,7 @@ class Proposal:
 class Owner(ScriptTrainer):
     """The trainer that controls one owner's script.
 
-    `steps` counts the steps of all its turns so far. `step_times_s` has the duration of one step,
-    for each turn. From the base class come `_server`, the connection to the script, and `_script`,
-    whose `hello` is the script's description of its model.
+    From the base class come `_server`, the connection to the script, and `_script`, with its hello.
     """
 
     def __init__(
@@ -103,9 +94,9 @@ class Owner(ScriptTrainer):
         self.number = number
         self.process = process
         self.writes_log = folder / WRITES_LOG
-        self.steps = 0
-        self.step_times_s: list[float] = []
-        self.guard_warnings: list[str] = []  # what the guard against harmful updates has reported
+        self.steps = 0  # in all turns so far
+        self.step_times_s: list[float] = []  # for each turn, the duration of one step
+        self.guard_warnings: list[str] = []
         self.last_metrics: dict[str, float] = {}  # from the last evaluation
         self._pool = pool
         self._gradients: Tensor | None = None  # the script's shared memory, if the run pools
@@ -160,7 +151,7 @@ class Owner(ScriptTrainer):
             self.guard_warnings.append(str(warning))
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
-        """The laboratory shows a script only the models with which its rounds end."""
+        """Give the script a model, as a joint one: the laboratory passes only rounds' results."""
         super().put(x, ranges)
         self.mark_joint()
 
@@ -209,9 +200,7 @@ class Owner(ScriptTrainer):
 
 
 def check_running(process: OwnerProcess, number: int) -> None:
-    """Raise LearnerError (script) if the process has ended. Call this before the script
-    attaches.
-    """
+    """Raise LearnerError (script) if the process of a script that has not attached has ended."""
     if process.exit_code() == 0:
         hint = "It must call gossipd.attach, without alone=True (gossipd manual scripts)"
         raise LearnerError("script", f"the script has ended without training together. {hint}")
@@ -220,9 +209,7 @@ def check_running(process: OwnerProcess, number: int) -> None:
 
 
 def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> LearnerError:
-    """Return an error with the script's exit reason and last output. Waits `wait_s` for the
-    exit.
-    """
+    """Wait `wait_s` for the script's exit. Return an error with its reason and the last output."""
     code = process.exit_code(wait_s)
     finding = f"the script of owner {number} has left its run, or does not answer"
     if code:
@@ -237,7 +224,7 @@ def _failure_of(process: OwnerProcess, number: int, *, wait_s: float = 0.0) -> L
 class Owners:
     """All owners of one run."""
 
-    job: Job  # the job that is run
+    job: Job  # as completed by the first owner's proposal
     trainers: list[Owner]  # one for each owner, in the order of their numbers
     executor: ThreadPoolExecutor  # has one thread for each owner that may work at the same time
     pool: GradientPool  # averages the gradients, if the run pools them

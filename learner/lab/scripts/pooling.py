@@ -1,10 +1,8 @@
-"""Averages the gradients of all simulated peers in every step, as a baseline for gossip training.
+"""Averages the gradients of all owners in every step, as a baseline for gossip training.
 
-The result equals one model that trains on all peers' batches joined. A simulated peer is called an
-*owner*. It runs a user's training script in a process of its own, and has a thread in this process
-(`learner.lab.scripts.owners`). That thread calls `average` whenever the script has gradients
-(`gossipd.script.laboratory.pooled_gradients`). A *turn* is the steps that a script takes in one
-round.
+The result equals one model that trains on all owners' batches joined. Each owner has a thread in
+this process, which calls `average` whenever its script has gradients
+(`gossipd.script.laboratory.pooled_gradients`).
 
 Rules kept here:
 - the mean is over the owners that are still in their turn. So no owner waits for a script that has

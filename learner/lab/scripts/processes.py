@@ -1,10 +1,6 @@
-"""Starts and ends the processes in which a user's training script runs for a simulation.
+"""Starts and ends the owners' processes, which run `gossipd.script.laboratory.owner_process`.
 
-The laboratory simulates all peers of a job on one machine. Each simulated peer, an *owner*, runs
-the script in a process of its own. `learner.lab.scripts.owners` calls this module, and the code
-inside the processes is in `gossipd.script.laboratory.owner_process`.
-
-On Linux the processes are forked from one *fork server*, which has already imported slow modules
+On Linux the processes are forked from one fork server, which has already imported slow modules
 such as PyTorch. The server is kept for the next run of the same script. macOS cannot safely fork
 PyTorch, and Windows cannot fork at all, so there each owner starts a new Python.
 """
@@ -42,13 +38,11 @@ class Common:
 
     modules: tuple[str, ...]  # the modules that the fork server imports before it forks
     directory: str  # the working directory
-    environment: dict[str, str]  # the environment variables
+    environment: dict[str, str]
 
 
 class _ForkServer:
-    """The process from which the owners' processes are forked. Several threads may use this
-    class.
-    """
+    """The process from which the owners' processes are forked. Several threads may use it."""
 
     def __init__(self, common: Common) -> None:
         self.common = common
@@ -96,9 +90,7 @@ _server_lock = threading.Lock()
 
 
 def _server_for(common: Common) -> _ForkServer:
-    """Return the fork server. A new one is started unless the current one runs and fits
-    `common`.
-    """
+    """Return a running fork server for `common`, and start one if necessary."""
     global _server
     with _server_lock:
         if _server is None or _server.has_ended or _server.common != common:

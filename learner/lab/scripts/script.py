@@ -1,9 +1,6 @@
-"""Describes the script that a simulated run trains with, and checks that the job fits it.
+"""Describes the script or Flower app of a simulated run, and checks that the job suits it.
 
-The *laboratory* simulates all peers of a job on one machine. A *script* is a user's own training
-program, or the folder of an app for the framework Flower. Each simulated peer, an *owner*, runs it
-in a process of its own. A script's *own modules* are the user's modules beside it, as opposed to
-installed ones.
+A script's *own modules* are the user's modules beside it, as opposed to installed ones.
 """
 
 from __future__ import annotations
@@ -35,7 +32,7 @@ BY_CONFIG = "the script decides that; declare it with gossipd.config, and set sc
 
 @dataclass(frozen=True, slots=True)
 class ScriptSettings:
-    """The section `script` of an experiment."""
+    """The section `script` of an experiment file."""
 
     file: str = setting("", "a training script or a Flower app's folder, relative to this file")
     arguments: tuple[str, ...] = setting((), "the script's command line")
@@ -48,7 +45,7 @@ class Script:
 
     file: str  # the path of the script or folder, relative to `directory`
     arguments: tuple[str, ...] = ()  # the script's command line
-    # Values for the hyperparameters that the script declares with `gossipd.config`, as with --set.
+    # Values for the script's config, as with --set.
     config: dict[str, Any] = field(default_factory=dict)
     directory: str = "."  # the working directory
     # The keys of [algorithm] that the user has left for gossipd to choose. They are kept here
@@ -57,9 +54,7 @@ class Script:
 
     @classmethod
     def from_table(cls, table: dict[str, Any]) -> Script:
-        """Rebuild a Script from the result of `dataclasses.asdict`, which may have passed through
-        JSON.
-        """
+        """The inverse of `dataclasses.asdict`, whose result may have passed through JSON."""
         script = cls(**table)
         return replace(script, arguments=tuple(script.arguments), open_keys=tuple(script.open_keys))
 
@@ -98,9 +93,7 @@ class Script:
         return self.leading_imports()
 
     def digest(self) -> str:
-        """Hash the script's code, with the own modules that it imports. Raises LearnerError
-        (job).
-        """
+        """Hash the script and the own modules that it imports. Raises LearnerError (job)."""
         digest = hashlib.blake2b(digest_size=16)
         try:
             for path in sorted(self._code_files()):
@@ -137,9 +130,7 @@ def _statements(file: Path) -> list[ast.stmt]:
 
 
 def _modules_of(statement: ast.AST) -> list[str]:
-    """Return the full names of the modules that a statement imports. Relative imports are
-    ignored.
-    """
+    """Return the full names of the modules that a statement imports, without relative imports."""
     match statement:
         case ast.Import(names=aliases):
             return [alias.name for alias in aliases]
