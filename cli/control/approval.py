@@ -1,18 +1,13 @@
-"""Asks the owner of a peer, in a terminal, to approve a job, and sends the approval to the daemon.
+"""Asks the owner in a terminal to approve a job, and sends the approval to the daemon.
 
-A job that another member has submitted trains on the owner's data only after this approval.
-
-In this module, `answer` is what the API's method `job.show` returns. Its key `unapproved` says why
-the job waits for approval, and is empty if it does not. Its key `sums` describes secure
-aggregation. The texts that are shown come from `daemon.advice.consent`.
+`answer` is the result of `job.show`. Its key `unapproved` says why the job waits for approval, and
+is empty if it does not. The texts that are shown come from `daemon.advice.consent`.
 
 Besides the job itself, an approval can cover three more things:
-
-- *later* versions of the job;
-- with secure aggregation, the members that *count*: those whom the owner accepts as partners in a
-  sum that hides its update;
-- a lower *threshold*, which is the smallest number of records from which a shared metric may be
-  computed.
+- later versions of the job;
+- with secure aggregation (the key `sums`), the members that *count*: those among whom the owner
+  agrees to hide its update;
+- a lower threshold for small cells.
 """
 
 from __future__ import annotations
@@ -108,7 +103,7 @@ def approve(target: Target, arguments: Arguments) -> None:
     if flags.members:
         answer = _with_members(answer, flags.members)
 
-    # In an experiment (a series of runs), --later is useful even if this run is approved already.
+    # In an experiment, --later is useful even if this run is approved already.
     extends_approval = flags.later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or flags.least_records or extends_approval):
         _say_nothing_to_approve(target, answer, flags, arguments)
@@ -209,8 +204,7 @@ def _success_text(answer: ShownJob, *, lowers_threshold: bool) -> str:
 
 
 def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
-    """Check whether the owner's data have changed again while the owner was approving a change of
-    them.
+    """Check whether the owner's data have changed again while the owner was approving a change.
 
     Returns a new answer of `job.show` if another change waits for approval, and otherwise None.
     """
@@ -268,9 +262,7 @@ def show_code(target: Target, arguments: Arguments) -> None:
 
 
 def _text_of(brought: BroughtCode) -> str:
-    """Return the text of the job's code. Raises ControlError if it has not arrived at this peer
-    yet.
-    """
+    """Return the text of the job's code. Raises ControlError if it has not arrived yet."""
     if brought["text"] is None:
         reason = "no neighbour has given the job's code yet; try again in a minute"
         raise ControlError(REFUSED, reason)

@@ -1,5 +1,4 @@
-"""The commands `gossipctl audit`, which shows and checks the audit log, and `gossipctl token`,
-which manages the control API's named tokens."""
+"""The commands `gossipctl audit`, for the audit log, and `token`, for the control API's tokens."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""The commands for a network with several jobs: `gossipctl job list`, add, join, leave and remove.
-
-A *job* describes a training: model, data and settings. Any job of the network's list can be
-*joined*, which means that this peer trains it too. The functions that return text format the
-daemon's answers.
-"""
+"""The commands for a network with several jobs: `gossipctl job list`, add, join, leave, remove."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""The helpers with which the modules of `cli.control` declare gossipctl's commands and print
-answers.
-
-A command is a function that gets a `Target`, which says how to reach the daemon, and the parsed
-arguments. A *view* is a function that turns an answer of the control API into readable text.
-"""
+"""Declares gossipctl's commands, and prints the daemon's answers."""
 
 from __future__ import annotations
 
@@ -33,7 +28,7 @@ View = Callable[[Answer], str]
 
 
 class Commands:
-    """A list of commands, of gossipctl or of one of its groups."""
+    """A list of commands, of gossipctl or of a command with subcommands."""
 
     def __init__(
         self,

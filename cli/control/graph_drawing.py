@@ -1,8 +1,5 @@
 """Draws the graph of the peers for `gossipctl topology`, as Graphviz text or as a picture.
 
-The graph shows which peers exchange models. `answer` is the result of the API's method
-`overlay.topology`.
-
 The picture needs matplotlib, which comes with the extra `plot`.
 """
 

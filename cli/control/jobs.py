@@ -1,11 +1,8 @@
-"""The commands `gossipctl job show`, submit, approve, code, pause, stop and resume.
+"""The commands `gossipctl job` and `gossipctl data`.
 
-A *job* describes a training that all peers of the network run together. A peer's *owner* approves
-it before it trains on the owner's data.
-
-This module also has `gossipctl data share` and `data agree`. With them, the owners agree on one
-*scale* (a typical value and a spread) for normalizing each numeric column. An owner's *figures* are
-the rounded scales of its own data.
+With `data share` and `data agree`, the owners agree on one *scale* (a typical value and a spread)
+for normalizing each numeric column. The figures that an owner shares are the rounded scales of its
+own data.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""The command `gossipctl landscape`, which draws the loss landscape around the models of this peer
-and its neighbours. The daemon supplies the models, and a child process evaluates and draws them.
+"""The command `gossipctl landscape`, which draws the loss around this peer's and nearby models.
+
+The daemon supplies its own and its neighbours' models, and a child process evaluates and draws
+them.
 """
 
 from __future__ import annotations
@@ -34,8 +36,7 @@ def _landscape(target: Target, arguments: Arguments) -> None:
 
 
 def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
-    """Fetch the models and write the picture. `moments` is how many of this peer's rounds are
-    shown.
+    """Fetch the models and write the picture, which shows `moments` of this peer's rounds.
 
     Returns what was drawn, and its cost in bytes and time. Raises ControlError.
     """

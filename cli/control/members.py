@@ -1,13 +1,4 @@
-"""The commands `gossipctl members`, which lists the network's members, and `gossipctl topology`,
-which shows who exchanges models with whom.
-
-Each member has a certificate, which expires, and a *role*. The *founder* has created the network,
-an *issuer* may invite others with *tickets*, and a *relay* only passes on connections. A *deputy*
-can take over from the founder. To *mix* is to average one's model with those of the neighbours.
-
-`_members` and `_topology` run the two commands. The functions `members`, `addresses` and `topology`
-are their *views*, which format the daemon's answer as text.
-"""
+"""The commands `gossipctl members` and `gossipctl topology`."""
 
 from __future__ import annotations
 
@@ -71,8 +62,6 @@ def add_commands(commands: Commands) -> None:
 
 
 def _members(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl members`: call the daemon, and print its answer with the chosen view."""
-    # `shows` builds a command from an API method and a view. That command is run at once.
     shows("overlay.members", addresses if arguments.addresses else members)(target, arguments)
 
 
@@ -83,8 +72,6 @@ def _topology(target: Target, arguments: Arguments) -> None:
         graph = "overlay" if arguments.links else ""
         return call(target, "overlay.topology", {"graph": graph, "round": arguments.round})
 
-    # `text` and `present` format an answer with the given view, or as JSON with --json. `present`
-    # also prints it, and repeats the call with --watch.
     if arguments.dot and not arguments.json:
         print(text(ask(), drawing.dot, arguments))
     elif arguments.png is not None:
@@ -160,11 +147,8 @@ def _name(member: ListedMember) -> str:
 
 
 def _trains(member: ListedMember) -> str:
-    """Say whether a member trains. If it trains on one part of a shared data set, name the part
-    instead.
-    """
-    # An older daemon sends no key "trains", and only says whether the member has a learner, which
-    # is the process that trains.
+    """Say whether a member trains, or name its part if it trains on one."""
+    # An older daemon sends no key "trains", and only says whether the member has a learner.
     older = "yes" if member["learner"] else "no"
     trains = str(member.get("trains", older))
     return trains if trains != "yes" or member["part"] is None else f"part {member['part']}"
@@ -179,8 +163,6 @@ def valid_for(expires_at: float) -> str:
 def topology(answer: Topology) -> str:
     """Format the answer of `gossipctl topology`: the graph's measures, and this peer's partners."""
     names = answer["names"]
-    # First come the measures of the whole graph. The spectral gap says how fast repeated mixing
-    # brings the models together: a larger gap is faster.
     lines = [
         ("graph", GRAPHS[answer["graph"]]),
         ("topology", answer["topology"]),
@@ -194,13 +176,12 @@ def topology(answer: Topology) -> str:
     ]
     if answer["graph"] == "mixing" and (robust := answer["robust"]) is not None:
         lines.append(("liars", _tolerance(robust)))
-    # Some topologies use another graph in each round, and repeat after "period" rounds.
     if answer["period"] > 1:
         lines += [
             ("round", f"{answer['round']} (the graphs repeat after {answer['period']})"),
             ("gap of a period", f"{number(answer['period_gap'])} a round"),
         ]
-    # Then comes a table of this peer's partners, with the weight of each model in its average.
+    # A table of this peer's partners, with the weight of each model in its average.
     rows: list[tuple[Any, ...]] = [
         (peer[:SHORT], names.get(peer, ""), number(weight))
         for peer, weight in answer["weights"].items()
@@ -216,7 +197,7 @@ def topology(answer: Topology) -> str:
 
 
 def _tolerance(robust: Tolerance) -> str:
-    """Describe how many malicious neighbours ("liars") this peer's averaging rule tolerates."""
+    """Describe how many Byzantine neighbours this peer's robust rule tolerates."""
     if robust["rule"] == "mean":
         return "no protection: all neighbours are trusted (plain average)"
     text = f"the job expects at most {robust['liars']}, this peer tolerates {robust['tolerated']}"

@@ -1,10 +1,4 @@
-"""Exports the metrics of training runs for `gossipctl metrics`: as CSV, for TensorBoard, and to
-MLflow.
-
-A *run* is one training of a job, and the daemon stores a row of metrics for each of its *rounds*.
-The *figures* of a round are the numbers in that row. A run's *config* holds the hyperparameters of
-its training script.
-"""
+"""Exports the metrics of runs for `gossipctl metrics`: as CSV, for TensorBoard, and to MLflow."""
 
 from __future__ import annotations
 
@@ -100,9 +94,7 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRoun
 
 
 def figures(row: StoredRound) -> dict[str, float]:
-    """Return the numbers of a round by name. A metric from a training script is named
-    reported.NAME.
-    """
+    """Return the numbers of a round by name. A script's own metric is named reported.NAME."""
     reported = {f"reported.{name}": value for name, value in (row.get("reported") or {}).items()}
     return {
         name: float(value)

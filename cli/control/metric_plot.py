@@ -1,9 +1,7 @@
 """Draws the training curves of several runs into one picture, for `gossipctl metrics --plot`.
 
-The picture has one panel for each metric, and one line for each run. A `History` holds a run's
-metrics by round. Its *label* names the run and the settings in which it differs from the others.
-
-The picture needs matplotlib, which comes with the extra `plot`.
+The picture has one panel for each metric, and one line for each run. It needs matplotlib, which
+comes with the extra `plot`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""The command `gossipctl metrics`, which shows the metrics of each training round as tables, as a
-picture, or as an export for other programs.
-
-A *run* is one training of a job. Commands wrapped in `also_without_daemon` work even if no daemon
-runs: they then read its data directory.
-"""
+"""The command `gossipctl metrics`, which shows each round's metrics, draws them or exports them."""
 
 from __future__ import annotations
 
@@ -104,9 +99,7 @@ def _run_parameter(run: str) -> dict[str, str]:
 
 
 def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
-    """Find the runs that the user has named. Their rounds are not fetched yet. Raises
-    ControlError.
-    """
+    """Find the runs that the user has named, without their rounds. Raises ControlError."""
     # Imported here: the table of one run does not need it.
     from cli.control.metric_export import History
 
@@ -115,8 +108,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     # `listed`, or None if it has none.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
-        # `row` is the number of a script's run in `gossipctl job runs`, and None if that run has
-        # not begun. Runs of other jobs lack the key, and are all included.
+        # Leave out a script's run that has not begun: its `row` is None.
         chosen = {run["run"]: run for run in listed if run.get("row", True)}
     elif not arguments.runs:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
@@ -205,7 +197,7 @@ def _script_table(rows: list[StoredRound]) -> str:
 
 def metrics(answer: MetricsHistory) -> str:
     """Format the last rounds of one run as a table. BEFORE and AFTER are the accuracy before and
-    after averaging with the neighbours.
+    after mixing.
     """
     rows = [
         (
@@ -227,7 +219,7 @@ def metrics(answer: MetricsHistory) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     steps = [row.get("steps") for row in answer["history"]]
-    # If rounds end after a fixed time, the number of steps varies. Insert a column for it.
+    # With rounds by the clock, the number of steps varies. Insert a column for it.
     if any(steps):
         cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
         return table((*head[:2], "STEPS", *head[2:]), cells)
@@ -250,7 +242,7 @@ def _reported(row: StoredRound) -> str:
 
 
 def _mixed(row: StoredRound) -> str:
-    """Format how many neighbours' models were averaged in a round, as in "3 of 4"."""
+    """Format how many partners' models were mixed in a round, as in "3 of 4"."""
     if later := row.get("exchange_round"):
         return f"in {later}"
     mixed = row.get("mixed")  # missing in rounds that an older version stored

@@ -1,5 +1,4 @@
-"""Implements `gossipctl model export FOLDER`, which writes the model of a training script as a
-folder that `from_pretrained` of transformers or PEFT can load.
+"""Implements `gossipctl model export FOLDER`, for `from_pretrained` of transformers or PEFT.
 
 Rules kept here:
 - files arrive in a hidden folder, and get their places only when all are whole;

@@ -1,9 +1,4 @@
-"""The commands `gossipctl model evaluate`, `export`, `import`, `list` and `delete`.
-
-A *run* is one training of a job, and the daemon keeps checkpoints of each run. A *script* is a
-user's own training program that uses gossipd. The *constant answer* is a baseline that predicts the
-same for every record. Commands wrapped in `also_without_daemon` work even if no daemon runs.
-"""
+"""The commands `gossipctl model evaluate`, `export`, `import`, `list` and `delete`."""
 
 from __future__ import annotations
 
@@ -213,9 +208,7 @@ def _write_model(target: Target, arguments: Arguments) -> None:
 
 
 def _say_if_incomplete(target: Target, run_id: str) -> None:
-    """Warn if some data owner was missing from rounds of the exported run. A `run_id` of '' means
-    the current run.
-    """
+    """Warn if an owner was missing from rounds of the exported run; '' is the current run."""
     with suppress(ControlError):  # the export has succeeded anyway
         for run in listed_runs(target):
             is_exported = run["run"] == run_id if run_id else run["is_current"]
@@ -270,9 +263,7 @@ def _why_not_chosen(target: Target) -> str:
 
 
 def say_if_unfinished(target: Target, arguments: Arguments) -> None:
-    """Warn on standard error if training has not finished, so that the model is not the final
-    one.
-    """
+    """Warn on standard error if the model is not the final one, as training has not finished."""
     if arguments.json:
         return
     with suppress(ControlError):  # the command has succeeded anyway
@@ -295,9 +286,7 @@ def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
 
 
 def _import(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl model import`. The argument names a run if it does not look like a file and
-    fits a run.
-    """
+    """Run `gossipctl model import`. An argument that does not look like a file may name a run."""
     file = Path(arguments.file)
     word = arguments.file
     # `file.name` differs from the word if the word has a folder in it.
@@ -329,8 +318,7 @@ def runs(answer: RunList) -> str:
         for run in answer["runs"]
     ]
     notes = [f"{size(answer['size_bytes'])} in total"]
-    # Runs of training scripts have a `row`, their number in `gossipctl job runs`.
-    if any("row" in run for run in answer["runs"]):
+    if any("row" in run for run in answer["runs"]):  # runs of scripts
         head = ("RUN", "NAME", "ID", *head[1:])
         rows = [
             (run.get("row"), run.get("run_name") or None, *row)

@@ -1,11 +1,4 @@
-"""The commands about this peer's membership in a network: `gossipctl join`, invite, tickets,
-revoke, deputy, takeover, rotate and leave.
-
-A *ticket* is a text that invites a new peer. The *founder* has created the network; it and other
-*issuers* can make tickets. A *deputy* holds the network's key, so that it can take over from the
-founder. A *site* is a named participant of a study. A *relay* passes on connections to peers that
-cannot be dialled.
-"""
+"""The commands about membership in a network, such as `gossipctl join`, invite and revoke."""
 
 from __future__ import annotations
 
@@ -208,8 +201,7 @@ def _invite(target: Target, arguments: Arguments) -> None:
 
 
 def _is_for_another_machine(target: Target) -> bool:
-    """If the daemon listens only on this machine, ask the user whether the ticket is for another
-    one.
+    """If the daemon listens only on this machine, ask whether the ticket is for another one.
 
     Without a terminal, this returns False, and the daemon's answer has a warning instead.
     """
@@ -242,9 +234,7 @@ def _admits(ticket: ListedTicket | NewTicket) -> str:
 
 
 def invitation(answer: IssuedTicket) -> str:
-    """Format the answer of `gossipctl invite`: only the ticket, so that scripts can use the
-    output.
-    """
+    """Format the answer of `gossipctl invite`: only the ticket, for the sake of shell scripts."""
     return str(answer["ticket"])
 
 

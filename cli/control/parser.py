@@ -1,5 +1,7 @@
-"""The argument parser of gossipctl. It differs from argparse's in two ways: global flags such as
---json may also come after the command, and --help lists the commands in sections.
+"""The argument parser of gossipctl.
+
+It differs from argparse's in two ways: global flags such as --json may also come after the command,
+and --help lists the commands in sections.
 """
 
 from __future__ import annotations
@@ -30,7 +32,6 @@ class ProgramParser(SuggestingParser):
         entries = self._commands._get_subactions()  # noqa: SLF001 (argparse has no public way)
         commands = {action.dest: action for action in entries}
         sections: dict[str, list[argparse.Action]] = {}
-        # GOSSIPCTL says in which section of the help each command is listed.
         for row in GOSSIPCTL:
             actions = [commands[name] for name in row.commands if name in commands]
             sections.setdefault(row.section, []).extend(actions)

@@ -1,10 +1,7 @@
-"""The command `gossipctl privacy`, which shows what neighbours can learn about this peer's training
-records, and its subcommands sent, plan, confirm and reset.
+"""The command `gossipctl privacy`, which shows what neighbours can learn about this peer's records.
 
-The *meter* is a membership inference attack that a peer runs on its own messages. ε is the privacy
-budget of differential privacy; the daemon counts it for each *run* (one training of a job), and the
-peer's *owner* may limit it over all jobs. `sums` describes secure aggregation, in which peers see
-only the sum of several masked updates.
+The *meter* is a membership inference attack that a peer runs on its own messages. The daemon counts
+ε for each run, and the owner may limit it over all jobs.
 """
 
 from __future__ import annotations
@@ -129,9 +126,7 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
-    """Compute the ε spent by all jobs and by the current run, and add both to the answer. Raises
-    ControlError.
-    """
+    """Add the ε spent by all jobs and by the current run to the answer. Raises ControlError."""
     of_all_runs = []
     of_this_run = []
     # Each entry is a series of DP-SGD steps.
@@ -152,7 +147,7 @@ def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
 
 
 def epsilons(*parts: tuple[list[tuple[float, float, int]], float]) -> list[float]:
-    """Compute ε for each part, which is a list of (noise, sampling rate, steps) and a δ.
+    """Compute ε for each argument, which is a list of (noise, sampling rate, steps) and a δ.
 
     A child process does the computation (`SpentEpsilon`), so that gossipctl loads neither torch nor
     opacus. Raises ControlError.
@@ -209,9 +204,7 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
 
 
 def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
-    """Return (name, text) lines with the limits of ε and what is spent, for this job and for all
-    jobs.
-    """
+    """Return (name, text) lines with the allowed and the spent ε, for this job and for all jobs."""
     job = answer["job"]
     owner = answer["owner"]
     lines: list[tuple[str, Any]] = []

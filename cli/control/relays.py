@@ -1,8 +1,4 @@
-"""The command `gossipctl relay`, which lists, adds and removes relays.
-
-A *relay* is a member that does not train. It only passes on connections between peers that cannot
-reach each other.
-"""
+"""The command `gossipctl relay`, which lists, adds and removes relays."""
 
 from __future__ import annotations
 

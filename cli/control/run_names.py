@@ -1,10 +1,6 @@
 """Finds the run that a user has named on the command line, and makes short labels for runs.
 
-A *run* is one training of a job. `gossipctl job runs` shows the runs of training scripts as a
-table; a run's `row` is its number there. A run's *config* holds its script's hyperparameters, and
-its *settings* are those of the job.
-
-A *word* is what the user has typed: a run's id, its number, or its name. An id is sent to the
+A `word` is what the user has typed: a run's id, its number, or its name. An id is sent to the
 daemon unchanged. So it needs no list of the runs, and works with daemons of all releases.
 """
 
@@ -48,9 +44,8 @@ def listed_runs(target: Target) -> list[DescribedRun]:
 def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
     """Return the runs whose name or number is `word`.
 
-    Runs of training scripts have the key `row`, their number in the table, and users type that
-    number. Runs of other jobs have no `row`. Users then type the key `number`, which is the version
-    of the job.
+    For a script's run, users type its `row`. For other runs, they type the key `number`, which is
+    the version of the job.
     """
     has_row_numbers = any("row" in run for run in runs)
     fitting = []
@@ -64,7 +59,7 @@ def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
 def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     """Return the run that a word names, or None for an id that is not among `runs`.
 
-    Raises ControlError if a name or number fits no run, or several.
+    Raises ControlError if a name or number belongs to no run, or to several.
     """
     if is_id(word):
         # A run may have trained under several versions of its job. Each version has its own id, and
@@ -76,7 +71,7 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     if not fitting:
         message = f"no run has the number or name {word[:100]!r}; gossipctl job runs shows them"
         raise ControlError(REFUSED, message, {"kind": "unknown_run"})
-    # Several runs fit. List the newest of them, so that the user can choose one.
+    # List the newest of these runs, so that the user can choose one.
     choices = [
         f"{label} ({run['run']})" for run, label in zip(fitting, labels(fitting), strict=True)
     ]
@@ -108,8 +103,7 @@ def finding_run(command: Command) -> Command:
 
 
 def differing_settings(runs: Sequence[DescribedRun]) -> dict[str, list[Any]]:
-    """Return the config keys and job settings in which the runs differ, each with one value per
-    run.
+    """Return the config keys and job settings in which the runs differ, with each run's value.
 
     The value is None where a run lacks the key. Config keys come first. They contain no dot, while
     every job setting gets one (see `settings_of`).
@@ -133,9 +127,7 @@ def settings_of(run: DescribedRun) -> dict[str, Any]:
 
 
 def labels(runs: Sequence[DescribedRun]) -> list[str]:
-    """Return a short label for each run that tells it from the others: '4: fold0, lr=0.03, repeat
-    2'.
-    """
+    """Return short labels that tell the runs apart, such as '4: fold0, lr=0.03, repeat 2'."""
     columns = differing_settings(runs)
     texts = []
     for place, run in enumerate(runs):

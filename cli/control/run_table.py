@@ -1,10 +1,7 @@
-"""Formats the tables of `gossipctl job runs`. One table compares the runs of training scripts, and
-the other lists the owners that took part in one run.
+"""Formats the tables of `gossipctl job runs`: all runs of scripts, or the owners of one run.
 
-A *run* is one training of a job, and its `row` is its number in the table. An *owner* is a
-participant with its own data and peer. A run is *incomplete* if an owner was missing from some of
-its rounds. An *experiment* is a group of runs. A *score* is a metric of the final model on an
-owner's held-out data.
+A run is *incomplete* if an owner was missing from some of its rounds. A *score* is a metric of the
+final model on an owner's held-out records.
 """
 
 from __future__ import annotations
@@ -94,9 +91,7 @@ def _owner_count(run: DescribedRun) -> str | None:
 
 
 def _scoring_owners(run: DescribedRun) -> str | None:
-    """Say whose scores the run's means include. Two means over different owners cannot be
-    compared.
-    """
+    """Say whose scores the run's means include. Means over different owners cannot be compared."""
     if not run["mean_metrics"]:
         return None
     names = sorted(owner["name"] for owner in run["owners"] if owner["metrics"])
@@ -106,15 +101,13 @@ def _scoring_owners(run: DescribedRun) -> str | None:
 
 
 def _metric(run: DescribedRun, name: str) -> str | None:
-    """Format one metric of a run, with a mark if the value is not from the last round."""
+    """Format one metric of a run, with a sign if the value is not from the last round."""
     cell = number(run["metrics"].get(name))
     return f"{EARLIER}{cell}" if name in run.get("earlier_metrics", ()) else cell
 
 
 def incomplete_note(run: DescribedRun) -> str:
-    """Say who was missing from a run, and how to export the last model that all owners have
-    trained.
-    """
+    """Say who was missing from a run, and how to export the last model that all have trained."""
     note = f"run {run['row']} is incomplete: {run['missing']}"
     if (last_round := run["last_complete_round"]) is not None:
         command = f"gossipctl model export --last-complete FILE {run['row']}"
@@ -123,9 +116,7 @@ def incomplete_note(run: DescribedRun) -> str:
 
 
 def owner_table(run: DescribedRun) -> str:
-    """Format `gossipctl job runs RUN`: what each owner has contributed, and the scores that it has
-    shared.
-    """
+    """Format `gossipctl job runs RUN`: each owner's contribution, and the scores that it shares."""
     if not (owners := run.get("owners")):
         return f"run {run.get('row') or run['run']} has no record of its owners"
     names = main_metrics({name: None for owner in owners for name in owner["metrics"]})
@@ -165,7 +156,7 @@ def main_metrics(names: Iterable[str]) -> list[str]:
 
 
 def _notes(runs: Sequence[DescribedRun]) -> list[str]:
-    """Return the lines below the table: the records behind the metrics, the meaning of each mark,
+    """Return the lines below the table: the records behind the metrics, the meaning of each sign,
     the incomplete runs, and commands for more details.
     """
     notes = []

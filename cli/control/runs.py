@@ -1,12 +1,7 @@
-"""The commands `gossipctl job runs`, `job begin` and `job repeat`.
+"""The commands `gossipctl job runs`, `job begin` and `job repeat`, and the roster in the status.
 
-A *run* is one training of a job. A *study* is a job with a *roster*, the list of the *sites* (the
-participating institutions) that it waits for. `roster` formats that list for `gossipctl status`.
-
-Each submission of a job has a *version* number, and starts a run. `job begin` submits a study again
-without the sites that are missing, and `job repeat` submits the job for a new training. `runs`,
-`begun` and `repeated` are the commands' *views*, which format the daemon's answer. `present` and
-`shows` print an answer with a view, or as JSON with --json.
+`job begin` submits a study again without the sites that are missing, and `job repeat` submits the
+job for a new run.
 """
 
 from __future__ import annotations
@@ -33,7 +28,7 @@ STILL_MEMBER = (
 
 
 def add_run_actions(group: Commands) -> None:
-    """Declare the commands of this module in the group `job`."""
+    """Declare the commands of this module under `gossipctl job`."""
     listing = group.add(
         "runs",
         "compare the runs: what differs between them, and their results",
@@ -104,7 +99,6 @@ def runs(answer: DescribedRuns) -> str:
     """Format the answer of `gossipctl job runs`: a table for the runs of training scripts, and a
     paragraph for each other run.
     """
-    # Only a run of a training script has the key "row", with its line of the table.
     of_scripts = [run for run in answer["runs"] if "row" in run]
     others = [run for run in answer["runs"] if "row" not in run]
     if not of_scripts:
@@ -121,7 +115,6 @@ def _run(run: DescribedRun, name: int | str) -> str:
         title += ", " + time.strftime("%d %B %Y", time.localtime(run["at"])).lstrip("0")
     if not run["is_finished"]:
         title += ": not finished yet" if run["is_current"] else ": replaced before its end"
-    # The question is what the study asks, and the answer is its result. Empty rows are left out.
     rows = [
         ("question", run["question"]),
         ("sites", ", ".join(run["sites"])),
@@ -150,7 +143,7 @@ def repeated(answer: RepeatedJob) -> str:
     lines = [f"version {answer['version']} trains {start}"]
     lines += [f"{key}: {', '.join(answer[key])}" for key in ("added", "dropped") if answer[key]]
     # A site that was taken off the roster is still a member of the network. It can still train,
-    # unless the study is closed, which means that only the roster's sites train.
+    # unless the study is closed.
     trains = "" if answer.get("closed") else "it trains if its owner approves, and "
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))

@@ -1,5 +1,6 @@
-"""Selects what the terminal shows of a training script's own metrics. They have the same names as
-in the table of runs (`cli.control.run_table`).
+"""Selects what the terminal shows of a script's own metrics.
+
+They have the same names as in the table of runs (`cli.control.run_table`).
 """
 
 from __future__ import annotations

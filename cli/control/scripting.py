@@ -1,6 +1,4 @@
-"""The commands of gossipctl for shell scripts: `rpc` and `raw` call the daemon's JSON-RPC API
-directly, and `completion` sets up tab completion.
-"""
+"""The commands for shell scripts: `gossipctl rpc`, `raw` and `completion`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
 """The commands `gossipctl status` and `gossipctl doctor`, which describe the daemon as a whole.
 
-The doctor runs checks, and each *finding* is the result of one. Most functions here format one line
-of the status; a line whose value is None is left out.
+Most functions here format one line of the status; a line whose value is None is left out.
 """
 
 from __future__ import annotations
@@ -121,9 +120,7 @@ def status(answer: NodeStatus) -> str:
 
 
 def _base(base: BaseArrival | None) -> str | None:
-    """Describe the job's *base*, its pretrained model. The progress of the download is in the line
-    `training`.
-    """
+    """Describe the job's base. The progress of its download is in the line `training`."""
     if base is None:
         return None
     where = f"from {base['source']}" if base["is_here"] else "not here yet"

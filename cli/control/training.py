@@ -1,11 +1,6 @@
-"""The commands about the training at this peer: `gossipctl train status`, start, stop, pause,
-resume and prepare; `gossipctl block` and unblock; `gossipctl allow` and disallow.
+"""The commands about this peer's training: `gossipctl train`, block, unblock, allow and disallow.
 
-Most functions here format one line of the status. In each *round*, a peer trains and then *mixes*:
-it averages its model with its neighbours'. The *merge* is the averaging after the last round. A
-*figure* is a metric, and the *constant answer* is a baseline that predicts the same for every
-record. The *plan* says how often and how compressed models are exchanged. A *script* is a user's
-own training program.
+Most functions here format one line of the status.
 """
 
 from __future__ import annotations
@@ -234,7 +229,7 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _last_of_older_daemon(train: TrainProgress) -> list[tuple[str, Any]]:
-    """Like `_last`, for a daemon whose status has no key `last`."""
+    """Like `_last`, for a daemon whose status lacks the key `last`."""
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
     return [
@@ -315,7 +310,7 @@ def _best(train: TrainProgress) -> str | None:
 
 
 def _merge(train: TrainProgress) -> str | None:
-    """Describe the result of the averaging after the last round; None before it."""
+    """Describe the result of the merge; None before it."""
     if (final := train.get("final_models")) and final["text"]:
         return str(final["text"])
     if not (merged := train["merged"]):

@@ -1,16 +1,13 @@
-"""The command `gossipctl wait`, with which a shell script waits until the daemon has reached a
-goal.
+"""The command `gossipctl wait`, with which a shell script waits until some conditions hold.
 
-The *conditions* are a state of training, a round, a number of members, or the *answer* (the final
-result) of a study. An *obstacle* is a reason why a condition will never hold, such as a failed
-training.
+A condition is a state of training, a round, a number of members, or a study's answer.
 
 Rules kept here:
 - it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
   POLL_S may be missed;
-- it gives up when the run has ended or failed without the goal. It goes on through a pause, a stop
+- it gives up when the run has ended or failed before they hold. It goes on through a pause, a stop
   and a missing approval, which an owner can end at any time;
-- standard error says what it waits for, so that a script's log shows why it hangs.
+- standard error says what it waits for, so that a log shows why it hangs.
 """
 
 from __future__ import annotations
@@ -34,9 +31,9 @@ if TYPE_CHECKING:
 
 STATES = tuple(state.value for state in State)
 FINISHED = (State.FINISHED, State.FINISHED_ALONE)
-POLL_S = 0.2  # little delay for a script, and little work for the daemon
+POLL_S = 0.2  # little delay for the caller, and little work for the daemon
 # The command gives up only if an obstacle lasts this long. In that time, a job that was just
-# submitted elsewhere can arrive, and a training process that has failed once is started again.
+# submitted elsewhere can arrive, and a learner that has failed once is started again.
 SETTLE_S = 3.0
 NOTE_S = 10.0  # the least time between lines on standard error, so short waits print none
 
@@ -47,7 +44,7 @@ class Unmet:
 
     # What is waited for, such as "3 members (now 2)".
     text: str
-    # Why waiting will not help; empty if it may.
+    # Why waiting will not help, such as a failed training; empty if it may.
     obstacle: Message = NO_MESSAGE
 
 
@@ -87,9 +84,7 @@ def _count(text: str) -> int:
 
 
 def _wait(target: Target, arguments: Arguments) -> None:
-    """Poll the daemon until all conditions hold. Raises ControlError on a timeout or a lasting
-    obstacle.
-    """
+    """Poll until all conditions hold. Raises ControlError on a timeout or a lasting obstacle."""
     began = time.monotonic()
     deadline = began + (arguments.timeout or math.inf)
     settle_s = math.inf if arguments.keep_waiting else SETTLE_S
@@ -154,7 +149,7 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
         unmet.append(Unmet(text, _end_of_training(status)))
     if arguments.round and train["round"] < arguments.round:
         obstacle = _end_of_training(status)
-        # Before it trains, a script may still plan another number of rounds.
+        # Before it trains, a script may still fit the job to another number of rounds.
         if train["state"] == State.TRAINING and 0 < train["rounds"] < arguments.round:
             obstacle = Message(
                 f"the job has {train['rounds']} rounds", Remedy("use --state finished", page="")
@@ -166,9 +161,7 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
 
 
 def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
-    """Return the unmet condition if the study has no answer yet, and otherwise None. Raises
-    ControlError.
-    """
+    """Return the unmet condition if the study has no answer yet. Raises ControlError."""
     if status["job"] is None:
         return Unmet("the answer (there is no job yet)", _revocation(status))
     results = call(target, "job.results")

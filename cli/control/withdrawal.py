@@ -1,8 +1,6 @@
-"""The commands `gossipctl job decline` and `gossipctl job withdraw`.
+"""The commands `gossipctl job decline`, and `job withdraw`, which ends an earlier approval.
 
-With the first, the owner of a peer refuses a job. With the second, the owner ends an earlier
-approval of the job. Both tell the other members, and can delete the copies that gossipd has made of
-the owner's data.
+Both tell the other members, and can delete the copies that gossipd has made of the owner's data.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ LEAVING_KEEPS_APPROVAL = (
 
 
 def add_withdrawal_actions(group: Commands) -> None:
-    """Declare the commands of this module in the group `job`."""
+    """Declare the commands of this module under `gossipctl job`."""
     for name, help in (
         ("decline", "say no to the job, and tell the others"),
         ("withdraw", "end your approval of the job, and tell the others"),
@@ -75,9 +73,7 @@ def _wants_deletion() -> bool:
 
 
 def withdrawn(answer: Withdrawal, until: str = "gossipctl job approve") -> str:
-    """Format the answer of both commands. `until` is the command that would approve the job
-    again.
-    """
+    """Format the answer of both commands. `until` is the command that approves the job again."""
     verb = "declined" if answer["withdrawal"] == "declined" else "withdrawn from"
     lines = [
         f"this site has {verb} {answer['name']}; that holds until: {until}",
