@@ -1,7 +1,8 @@
 """The two command-line programs: `gossipd` starts daemons, and `gossipctl` controls them.
 
-They contain no logic of their own: they call the daemon's control API (JSON-RPC) and print the
-answers. `gossipctl` imports neither Trio nor torch, so that it starts quickly.
+Start reading at `subjects`, which says which module has which command. Most commands only call the
+daemon's control API and print the answer. `gossipctl` imports neither Trio nor torch, so that it
+starts quickly.
 """
 
 import os

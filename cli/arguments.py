@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 PROGRAMS = ("gossipctl", "gossipd")
 SHELLS = ("bash", "zsh", "fish")  # the shells for which argcomplete can complete commands
 # The limit for standard input: twice the limit of an API request. The input may be a whole mail
-# that contains a ticket (an invitation to a network), and a mail may have pictures.
+# that contains a ticket, and a mail may have pictures.
 MAX_INPUT_BYTES = 8 << 20
 # Both programs have the command `data`, with different actions.
 MISPLACED = {
@@ -80,9 +80,7 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
 
 
 def described(help: str, *examples: str) -> dict[str, Any]:
-    """Build the keyword arguments of `add_parser` for a command whose --help shows a text and
-    examples.
-    """
+    """Build the keyword arguments of `add_parser`, so that --help shows a text and examples."""
     return {
         "help": help,
         "description": f"{help[0].upper()}{help[1:]}.",
@@ -130,9 +128,7 @@ def warn_of_empty_job(path: Path) -> None:
 
 
 def add_set_flag(command: argparse.ArgumentParser) -> None:
-    """Declare the flag --set KEY=VALUE for a training script. Its values are collected in a
-    dictionary.
-    """
+    """Declare the flag --set KEY=VALUE, which collects a script's config in a dictionary."""
     command.add_argument(
         "--set",
         action=_SetValue,

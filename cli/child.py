@@ -1,5 +1,4 @@
-"""The entry point of a daemon that runs in the background; `gossipd.daemon_process` starts it. The
-daemon can be told to end when its parent process ends.
+"""The entry point of a daemon that `gossipd.daemon_process` starts in the background.
 
 Standard input holds a JSON object with three keys: the `flags` for `gossipd start`, the path of the
 control `socket`, and the process id of the `parent` (null if the daemon may outlive it). The one

@@ -1,8 +1,4 @@
-"""The entry point of `gossipctl`, which controls a running daemon.
-
-Each command calls the daemon's control API and prints the answer. The commands are in
-`cli.control`, and `cli.subjects` lists them.
-"""
+"""The entry point of `gossipctl`, whose commands in `cli.control` control a running daemon."""
 
 from __future__ import annotations
 
@@ -30,9 +26,7 @@ def main(argv: list[str] | None = None) -> int:
 
 
 def _run(words: Sequence[str]) -> int:
-    """Parse the command line `words`, run the command, and print its error, if any. Returns the
-    exit code.
-    """
+    """Run the command in `words`, and print its error, if any. Returns the exit code."""
     # The shell also runs this program for tab completion. That needs all commands declared, and
     # `complete` then prints the completions and exits.
     command_parser = parser(() if is_completing() else words)
@@ -46,11 +40,8 @@ def _run(words: Sequence[str]) -> int:
         if arguments.json:
             print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
-        # If the daemon does not know the method that a command has called, print the likely cause.
-        # Either the daemon is of an older release, or the optional package `gossipd_study` is
-        # missing, which adds the methods for studies (jobs among named institutions). Only
-        # `gossipctl rpc` has an argument "method". There the user has typed the method's name, so
-        # the hint does not apply.
+        # An unknown method means an older daemon, or a missing package `gossipd_study`. That is
+        # not so for `gossipctl rpc`, whose argument "method" the user has typed.
         if _is_unknown_to_daemon(error) and "method" not in arguments:
             cause = f"{OLDER}; {RESTART}" if has_study() else NO_STUDY
             print(f"  {cause}", file=sys.stderr)
@@ -91,12 +82,7 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 
 
 def _described(error: ControlError) -> dict[str, object]:
-    """Convert an error to a dictionary for --json.
-
-    gossipd's web interface is called the *page*. An error can have a second wording for the page,
-    and can name the input field of the page that caused it. If so, the dictionary has these under
-    the keys "page" and "field".
-    """
+    """Convert an error to a dictionary for --json, with the page's wording and field, if any."""
     from gossipd.messages import Message  # imported here: --help should not wait for dataclasses
 
     described = {"message": str(error), "exit_code": error.exit_code, "data": error.data}

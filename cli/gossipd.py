@@ -1,9 +1,4 @@
-"""The entry point of `gossipd`, which starts a daemon, backs up its data, or runs trials on one
-machine.
-
-The commands are in `cli.peer` and `cli.local`, and `cli.subjects` lists them. `gossipd lab` is the
-*laboratory*, which simulates many peers in one process.
-"""
+"""The entry point of `gossipd`, whose commands are in `cli.peer` and `cli.local`."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Reads a job file (TOML) for the commands that submit a job. gossipctl reads the file itself,
-because the daemon may not see this user's files.
+"""Reads a job file (TOML) for the commands that submit a job.
+
+gossipctl reads the file itself, because the daemon may not see this user's files.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ def job_in(path: Path) -> dict[str, Any]:
     if not any(line.partition("#")[0].strip() for line in text.splitlines()):
         warn_of_empty_job(path)
     # The job may refer to other files on this machine, such as Python code, so those are read here.
-    # A *base* (a pretrained model) is also *pinned* here, which fixes its exact files: its download
-    # may take longer than an API call may, and may need this user's token.
+    # A base is pinned here too: its download may take longer than an API call may, and may need
+    # this user's token.
     if "network" in text or ".py:" in text or re.search(r"""\bbase["']?\s*=""", text):
         return {"job": _read_job(path)}
     return {"toml": text}

@@ -1,9 +1,7 @@
 """Lets a command of gossipctl run a computation that needs PyTorch in a child process.
 
-Such a child process is a *program* (`learner.programs`), and a `Question` says what it should
-compute. A `Reach` lists the files that it may use when it is *confined* to a sandbox.
-
-The commands import this module when they need it, because it would slow the start of all others.
+`learner.programs` starts that process. The commands import this module only when they need it,
+because it would slow the start of all others.
 """
 
 from __future__ import annotations
@@ -21,7 +19,9 @@ from learner.sandbox.confinement import Reach, not_prevented
 def ask(
     question: Question[Answer], *, reach: Reach | None = None, nice: int | None = None
 ) -> Answer:
-    """Run a program and return its answer, like `learner.programs.ask`, but raise ControlError."""
+    """Like `learner.programs.ask`, but raise ControlError.
+
+    With `reach`, the child process runs in a sandbox, and may use only those files."""
     try:
         return programs.ask(question, reach=reach, nice=nice)
     except programs.ProgramFailed as error:
@@ -32,11 +32,12 @@ def ask(
 
 
 def ask_about(folder: Path, question: Question[Answer]) -> Answer:
-    """Ask a question about the models that the daemon has written into `folder`. The program runs
-    at a lower priority than the daemon's training.
+    """Ask a question about the models that the daemon has written into `folder`. The child process
+    runs at a lower priority than the daemon's training.
 
-    Code that comes with the job runs confined. Raises ControlError, also if this machine's sandbox
-    is weaker than the sandbox of the daemon's machine, for which the owner has approved the code.
+    Code that comes with the job runs in the sandbox. Raises ControlError, also if this machine's
+    sandbox is weaker than the sandbox of the daemon's machine, for which the owner has approved the
+    code.
     """
     # The daemon has written about.json. Its "reach" is null for a job without code, and its
     # "not_prevented" lists the gaps in the sandbox of the daemon's machine.

@@ -1,6 +1,4 @@
-"""Builds the command line that runs a user's training script, or a Flower app (a folder), for
-`gossipd run` and `gossipd local`.
-"""
+"""Builds the command line with which a launcher runs a script or a Flower app's folder."""
 
 from __future__ import annotations
 
@@ -10,9 +8,7 @@ from pathlib import Path
 
 
 def is_script(path: Path) -> bool:
-    """Return whether a path names a script or an app's folder, rather than a job file or a
-    program.
-    """
+    """Whether a path names a script or an app's folder, rather than a job file or a program."""
     return path.suffix == ".py" or path.is_dir()
 
 

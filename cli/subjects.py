@@ -2,8 +2,8 @@
 
 A program imports only the module of the command that was typed, so that it starts quickly.
 
-The *study* is the optional package `gossipd_study`, which adds more commands. Its modules are only
-named here, and not imported. If the package is not installed, its commands are left out.
+The modules of `gossipd_study` are only named here, and not imported. If that package is not
+installed, its commands are left out.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ STUDY = "gossipd_study.commands"
 
 
 class Subject(NamedTuple):
-    """One row of the tables below: the function `add_commands` of `module` declares these
-    `commands`.
+    """One row of the tables below: `add_commands` of `module` declares these `commands`.
 
     gossipctl's help lists the commands under the heading `section`, in the order of the table. A
     module has one row for each section in which it has commands.

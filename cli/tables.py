@@ -32,9 +32,7 @@ def table(head: Sequence[str], rows: Sequence[Sequence[Any]]) -> str:
 
 
 def pairs(items: Sequence[tuple[str, Any]]) -> str:
-    """Format one 'name  value' per line, with aligned values. Lines with None or '' are left
-    out.
-    """
+    """Format aligned lines of 'name  value'. Lines with None or '' are left out."""
     shown = [(name, value) for name, value in items if value not in (None, "")]
     width = max((len(name) for name, _ in shown), default=0)
     return "\n".join(f"{name.ljust(width)}  {value}" for name, value in shown)

@@ -1,4 +1,4 @@
-"""Output for terminals only: colours, and the elapsed time of a slow step."""
+"""Output for terminals only: colours, and the elapsed time of slow work."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from gossipd.printable import unescaped
 
 COLOURS = {"good": "32", "attention": "33", "problem": "31"}  # SGR parameters, ECMA-48
-# A step's time is shown only after this many seconds.
+# The elapsed time is shown only after this many seconds.
 PATIENCE_S = 1.0
 
 

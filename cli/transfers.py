@@ -1,5 +1,4 @@
-"""Moves models between this process's files and a daemon, over the HTTP connection of the control
-API.
+"""Moves models between this process's files and a daemon, over the control API's connection.
 
 A path alone would not do, because the daemon may see other files: it may run as a service, in a
 container, or on another machine. `daemon.control.transfers` is the other end.
@@ -210,9 +209,7 @@ def _pieces(file: BinaryIO, size: int, path: Path) -> Iterator[bytes]:
 
 
 def _unreadable(message: str) -> ControlError:
-    """Build the same error that the daemon's `model.import` gives for a file that cannot be
-    read.
-    """
+    """Build the same error that the daemon's `model.import` gives for an unreadable file."""
     return ControlError(REFUSED, message, {"kind": "learner_failed", "cause": "disk"})
 
 
@@ -249,9 +246,7 @@ def _version_of(path: Path) -> tuple[int, int, int] | None:
 
 @contextmanager
 def _older_paths() -> Iterator[None]:
-    """If an older daemon reports an error about a path, add the hint that it may see other
-    files.
-    """
+    """To an older daemon's error about a path, add the hint that it may see other files."""
     try:
         yield
     except ControlError as error:

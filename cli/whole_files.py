@@ -1,6 +1,4 @@
-"""Writes an output file of gossipctl atomically: the file is either complete, or stays as it
-was.
-"""
+"""Writes an output file of gossipctl atomically: it is either complete, or stays as it was."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""The helpers of `gossipd run` and `gossipd local`, the commands that launch a training script.
+"""What the launchers `gossipd run` and `gossipd local` need to run a training script.
 
-They pass on signals, show the progress in the terminal, and make sure that no process is left over.
+They pass on signals (`foreground`), show the progress in the terminal (`watching`, `display`), and
+make sure that no process is left over (`guard`, `lifeline`). Start reading at `foreground`.
 """

@@ -1,8 +1,4 @@
-"""Turns a daemon's warnings into sentences that `gossipd run` shows to the user.
-
-Warnings come from two sources: the events of the control API, and the daemon's log file. `WARNINGS`
-maps each kind of event that is a warning to the type of its data, which also describes it.
-"""
+"""Turns the warnings in a daemon's events and log file into sentences for the user."""
 
 from __future__ import annotations
 
@@ -18,9 +14,7 @@ SELF_EXPLAINING = ("train.warning", "clock.wrong", "robust.too_small", "circle.l
 
 
 def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
-    """Describe an event of a kind in `WARNINGS`. `name` is the name of the member that it is
-    about.
-    """
+    """Describe an event of a kind in `WARNINGS`. `name` is the member that it is about."""
     if kind == "peer.refused":
         cause = ", ".join(data[key] for key in ("cause", "detail") if data.get(key))
         return f"a model of {name or 'a neighbour'} was refused: {cause}"
@@ -28,7 +22,7 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
     if kind in SELF_EXPLAINING and reason:
         return reason
     declared = WARNINGS[kind]
-    # The description is the text in an `Annotated` type, or else the docstring of the class.
+    # The type of the event's data describes it: by its `Annotated` text, or else by its docstring.
     description = str(get_args(declared)[1] if get_args(declared) else declared.__doc__)
     finding = description[0].lower() + description[1:].removesuffix(".")
     if subject := name or data.get("address") or data.get("from"):

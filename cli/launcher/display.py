@@ -1,7 +1,5 @@
 """Write the messages and the progress of a launcher to the standard error output.
 
-A *launcher* is a command that starts a daemon and a training script, such as `gossipd run`.
-
 On a terminal, the progress is a bar in the last row. Any other output gets a plain line from time
 to time. All text is escaped here, because names and reasons come from other peers.
 """
@@ -37,7 +35,7 @@ class Progress:
 
     # The run's name.
     run: str = ""
-    # The completed part, from 0 to 1; None before the first round.
+    # The completed fraction, from 0 to 1; None before the first round.
     share: float | None = None
     # Numbers as text, such as the round and the loss.
     figures: str = ""

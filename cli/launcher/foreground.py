@@ -1,21 +1,15 @@
-"""Runs the training script of `gossipd run` in the foreground, and passes on the signals of a
-cluster scheduler.
-
-The *launcher* is the process of `gossipd run`. A script is *preempted* when the scheduler stops it,
-to start it again later. The *marker* is a file that the launcher creates to tell the script that it
-is preempted. The *witness* is an idle child process: if a signal kills it, that signal was sent to
-all processes of the job, and so to the script too. The *guard* is a process that kills the script
-if the launcher is killed.
+"""Runs the script of `gossipd run` in the foreground, and passes on a cluster scheduler's signals.
 
 Schedulers differ in whom they signal. Kubernetes signals only the launcher, and Slurm with cgroups
-only the batch shell. Slurm without cgroups and systemd signal all processes of the job. Windows has
-no such signals.
+only the batch shell. Slurm without cgroups and systemd signal all processes of the batch job.
+Windows has no such signals. So the launcher starts an idle child process, the *witness*: if a
+signal kills it, that signal was sent to all processes, and so to the script too.
 
 Rules kept here:
 - a handler only notes its signal, so none interrupts the start or the stop of a process;
 - the script gets each signal once: a second one would interrupt a handler that saves the model;
-- the script can tell that it is preempted (`gossipd.script.processes.preemption`) before it is
-  passed one;
+- before the launcher passes a signal on, it creates a *marker* file, which tells the script that it
+  is preempted (`gossipd.script.processes.preemption`);
 - Ctrl-C is no preemption. The terminal sends it to the script, which decides what it means.
 """
 
@@ -51,7 +45,7 @@ TORCHRUN_DEFAULTS = {
     "PET_SIGNALS_TO_HANDLE": "SIGTERM,SIGINT,SIGHUP,SIGQUIT,SIGUSR1",
     # The seconds from a signal until torchrun kills its workers (default: 30). This is the time
     # that the manual's batch file gives a script to save. Without a limit, a worker that hangs
-    # would keep the job from being requeued.
+    # would keep the batch job from being requeued.
     "TORCH_ELASTIC_SHUTDOWN_TIMEOUT": "120",
 }
 # These paths are made absolute, because the script may change its working directory before it reads
@@ -63,7 +57,7 @@ PATH_VARIABLES = ("GOSSIPD_DATA_DIR", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE")
 class Launcher:
     """What a command needs to run a script in the foreground."""
 
-    # The signals that the launcher has received, except `interrupts`.
+    # The signals that the launcher has received, except `interrupts`. Handlers append to this list.
     signals: list[int]
     display: Display
     guard: Guard
@@ -84,9 +78,7 @@ def open_launcher(program: str) -> Iterator[Launcher]:
 
 @contextmanager
 def noted_signals() -> Iterator[list[int]]:
-    """Catch the signals that would end this program, and append their numbers to the yielded
-    list.
-    """
+    """Catch the signals that would end this program, and append them to the yielded list."""
     signals: list[int] = []
     noted_at: dict[int, float] = {}
 
@@ -144,9 +136,7 @@ def run_command(
 
 
 def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: Launcher) -> None:
-    """Until the script has ended, send it each signal that the launcher has received and the script
-    has not.
-    """
+    """Until the script has ended, send it each of the launcher's signals that it has missed."""
     signals = launcher.signals
     handled = 0  # `signals` grows meanwhile; its first `handled` entries have reached the script
     while script.poll() is None or handled < len(signals):
@@ -190,7 +180,6 @@ def _mark(marker: Path, display: Display) -> None:
 
 @contextmanager
 def _witness() -> Iterator[subprocess.Popen[bytes]]:
-    """Start an idle process, which dies of a signal that is sent to the whole job."""
     command = [sys.executable, "-I", "-S", "-c", "input()"]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL) as witness:
         yield witness

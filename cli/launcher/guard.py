@@ -1,15 +1,14 @@
-"""The *guard*: a small process that cleans up if the launcher is killed. It kills the training
-scripts, and releases the terminal row that held the progress bar.
+"""A small process that cleans up if the launcher is killed.
 
-The *launcher* is the process of `gossipd run`.
+It kills the training scripts, and releases the terminal row that held the progress bar.
 
 The guard runs in its own session, so it survives a SIGKILL to the launcher's process group. It
 reads a pipe from the launcher, and cleans up when that pipe closes. A launcher that ends normally
 kills the guard first.
 
 The guard finds the scripts' processes by an environment variable that they inherit. Process groups
-would not work: a script shares the launcher's group, so that it gets Ctrl-C, and each worker of
-torchrun has a group of its own.
+would not work: a script shares the launcher's process group, so that it gets Ctrl-C, and each
+worker of torchrun has a group of its own.
 """
 
 from __future__ import annotations
@@ -35,19 +34,15 @@ class Guard:
         self._pipe = pipe
 
     def add_variable(self, name: str, value: str) -> None:
-        """Guard all processes whose environment has this variable and value, including future
-        ones.
-        """
+        """Add all processes, also future ones, whose environment has this variable and value."""
         self._send({"variable": [name, value]})
 
     def add_process(self, pid: int) -> None:
-        """Guard a process by its id too, because a program can overwrite its variables."""
+        """Add a process by its id too, because a program can overwrite its variables."""
         self._send({"pid": pid})
 
     def dismiss(self) -> None:
-        """Forget all processes. The scripts have ended, and processes that they have left behind
-        may stay.
-        """
+        """Forget all processes: the scripts have ended, and what they have left behind may stay."""
         self._send({"dismiss": True})
 
     def _send(self, message: dict[str, object]) -> None:

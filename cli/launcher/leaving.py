@@ -1,6 +1,4 @@
-"""Builds the message that `gossipd run` prints after Ctrl-C: the training has ended only at this
-peer, the *partners* (the other peers) continue, and this is how to rejoin them.
-"""
+"""Tells the user of `gossipd run` after Ctrl-C that the partners go on, and how to rejoin them."""
 
 from __future__ import annotations
 

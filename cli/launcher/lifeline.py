@@ -1,11 +1,9 @@
-"""Stops the daemon of `gossipd run` when the *launcher*, the process of that command, has ended.
+"""Stops the daemon of `gossipd run` when its launcher has ended.
 
-This uses two locks in the data directory. An *orphan* is a daemon whose launcher was killed.
-
-The launcher holds one lock, and its daemon holds the other. The operating system frees a lock
-however its process ends. So the daemon waits for the launcher's lock, and saves and stops as soon
-as it gets it. The locks also tell the next launcher whether a running daemon is an orphan, whose
-end it must wait for, or a daemon that it can use.
+The launcher and its daemon each hold a lock in the data directory. The operating system frees a
+lock however its process ends. So the daemon waits for the launcher's lock, and saves and stops as
+soon as it gets it. The locks also tell the next launcher whether it can use a running daemon, or
+must wait for the end of an *orphan*, a daemon whose launcher was killed.
 
 The launcher's lock is exclusive, so there is only one launcher. Processes that only wait for it or
 test it ask for a shared lock, so that they do not take each other for a launcher. The daemon's lock
@@ -66,9 +64,7 @@ def has_orphan(data_dir: Path) -> bool:
 
 
 def _is_locked(path: Path, *, shared: bool) -> bool:
-    """Return whether a lock of this kind cannot be taken now, because another process holds the
-    file.
-    """
+    """Whether another process's lock keeps this one from taking a lock of this kind."""
     if not path.exists():
         return False
     try:

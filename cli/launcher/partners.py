@@ -1,6 +1,4 @@
-"""Notices when a *partner*, a peer with which this one exchanges models, joins or leaves a running
-training. `watching` feeds in the metrics of each round and prints the results. There is no I/O
-here.
+"""Notices from each round's metrics when a partner joins or leaves a run. It does no I/O.
 
 A peer sees only its neighbours, and the topology may give it different partners in each round. So:
 

@@ -1,7 +1,4 @@
-"""Follows a daemon while its training script runs, and shows its progress, its warnings, and which
-*partners* (the peers with which it exchanges models) come and go.
-
-The *launcher*, the process of `gossipd run` or `gossipd local`, uses this.
+"""Shows a daemon's progress, warnings and changing partners while its script runs.
 
 A separate thread polls the control API, so a slow daemon never delays a signal for the script.
 """
@@ -68,10 +65,7 @@ def watching(target: Target, display: Display, log: DaemonLog | None) -> Iterato
 
 
 class Watcher:
-    """Polls one daemon, and shows what has changed in its training.
-
-    A *run* is one training of a job. The *merge* is the averaging after its last round.
-    """
+    """Polls one daemon, and shows what has changed in its training."""
 
     def __init__(self, daemon: Daemon, display: Display, log: DaemonLog | None) -> None:
         self._daemon = daemon
@@ -117,9 +111,7 @@ class Watcher:
             self._display.show(Progress(wait="the daemon does not answer"))
 
     def _show_log(self, *, with_events: bool) -> None:
-        """Show the new warnings in the daemon's log. Warnings that are also events are included
-        only if `with_events` is true, because the events normally show them.
-        """
+        """Show the new warnings in the daemon's log. For `with_events`, see `logged_warnings`."""
         if self._log is not None:
             for warning in logged_warnings(self._log.read(), with_events=with_events):
                 self._display.warn(warning)
@@ -153,7 +145,7 @@ class Watcher:
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
     def _show_departures(self, status: TrainStatus) -> None:
-        """Say which partners have stopped taking part. That is no news after the last round."""
+        """Say which partners have stopped taking part. After the last round, that is normal."""
         is_under_way = status["state"] in (State.TRAINING, State.WAITING)
         if not is_under_way or status["round"] >= status["rounds"]:
             return
@@ -204,8 +196,7 @@ class Watcher:
 def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
     """Build the progress line from the daemon's answer to `train.status`.
 
-    `run` is the run's name. The partners that a round waits for are named only if the round
-    `is_slow`.
+    `run` is the run's name. The partners that a round waits for are named only if it `is_slow`.
     """
     is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""

@@ -1,1 +1,8 @@
-"""Starts several real daemons on this machine, for `gossipd local`, the demo and tests."""
+"""Runs several peers on this machine: for trials, the demo, `gossipd check-system` and tests.
+
+Start reading at `commands`, and then at `run`. `daemons` starts the real daemons. Only `comparison`
+needs none, because it uses the laboratory.
+
+The *consensus distance* says how far the peers' models are from their mean
+(`daemons.distance_of_exports`).
+"""

@@ -1,8 +1,6 @@
-"""Declares the commands `gossipd local` and `gossipd demo`, which run several daemons on this
-machine.
+"""Declares the commands `gossipd local` and `gossipd demo`.
 
-This module only parses the command line. `run`, `comparison` and `demo` do the work; they are
-imported late, so that --help is fast.
+`run`, `comparison` and `demo` do the work. They are imported late, so that --help is fast.
 """
 
 from __future__ import annotations

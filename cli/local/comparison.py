@@ -1,10 +1,9 @@
 """Runs `gossipd local --compare`, which trains a script in four ways and shows the progress.
 
-The *ways* are: each data owner alone, FedAvg, gossipd, and one model on the pooled data.
+The ways are: each owner alone, FedAvg, gossipd, and one model on the pooled data.
 
-The training happens in the *laboratory*, which simulates all peers without daemons. It runs in a
-child process, because it loads PyTorch. It reads a `Request` as JSON, and prints one JSON line for
-each step of progress and each result.
+The laboratory trains them in a child process, because it loads PyTorch. That process reads a
+`Request` as JSON, and prints one JSON line for each report of progress and each result.
 """
 
 from __future__ import annotations
@@ -120,7 +119,7 @@ def run_comparison(
         code = 130
         failure = "interrupted; every process was stopped"
 
-    # Print the results so far, even after a failure. The first failure decides the exit code.
+    # The first failure decides the exit code.
     notes = files.end()
     if results:
         summary = comparison_report.summarize(request, results)
@@ -186,8 +185,8 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
 def _progress(request: Request, progress: Progress, runs_done: int) -> display.Progress:
     """Convert the progress of the current run to that of the whole comparison, for the terminal.
 
-    A run is one way with one seed. A `share` is the finished fraction, from 0 to 1. That of
-    `progress` is None while its run is starting.
+    Each way has one run for each seed. `progress.share` is the finished fraction of the current
+    run, or None while it is starting.
     """
     runs = len(WAYS) * len(request.seeds)
     share = (runs_done + (progress.share or 0.0)) / runs

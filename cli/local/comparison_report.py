@@ -1,10 +1,6 @@
 """Formats the result of `gossipd local --compare` as JSON, as a table and as a picture.
 
-That command trains a script in several *ways*: each data owner alone, FedAvg, gossipd, and one
-model on the pooled data. Each way is trained once for each seed, which gives one `Result`.
-
-An *owner* is one simulated peer with its data. A *run* is the training of one way with one seed.
-`summarize` combines the runs into a `Summary`, which `report` formats as a table and `draw` plots.
+Each way has one run for each seed, and each run gives one `Result`. `summarize` combines them.
 """
 
 from __future__ import annotations
@@ -54,7 +50,7 @@ class Summary(TypedDict):
     uplink_mbit: float | None
     # The measured time of one step.
     step_s: float
-    # The settings with which gossipd saves bandwidth on that uplink.
+    # gossipd's plan for that uplink.
     plan: dict[str, Any]
     # The estimated training time; empty without --uplink.
     estimated_s: dict[str, float]
@@ -64,15 +60,14 @@ class Summary(TypedDict):
 
 def summarize(request: Request, results: Sequence[Result]) -> Summary:
     """Combine the results of each way over the seeds. `results` must not be empty."""
-    # The runs of each way, one for each seed.
     by_way: dict[str, list[Result]] = {}
     for result in results:
         by_way.setdefault(result.way, []).append(result)
     # If one run of a way has failed, none of that way's runs counts in the means.
     failures = {result.way: result.failure for result in results if result.failure}
     succeeded = {way: runs for way, runs in by_way.items() if way not in failures}
-    # Facts that all ways share are read from the first run. The algorithm and the bandwidth
-    # settings are read from the first run of the way "gossipd", if that way was trained.
+    # Facts that all ways share are read from the first run. The algorithm and the plan are
+    # read from the first run of the way "gossipd", if that way was trained.
     first = results[0]
     gossip = by_way.get("gossipd", [first])[0]
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
@@ -221,7 +216,6 @@ def _explanation(summary: Summary) -> list[str]:
             f"TIME is an estimate for uplinks of {summary['uplink_mbit']:g} Mbit/s, and {unit}s of"
             f" {1000 * summary['step_s']:.3g} ms as here. It leaves out latency and downloads."
         )
-    # The plan has the settings that save bandwidth. "Line" means the owner's internet access.
     if plan := summary["plan"]:
         keys = ", ".join(f"{key} = {value:g}" for key, value in plan.items())
         lines.append(f"gossipd's plan for this line: {keys} (gossipd manual bandwidth).")
@@ -235,7 +229,6 @@ def draw(summary: Summary, path: Path) -> None:
     if not (names := _shown_metrics(summary)):
         raise ControlError(USAGE, f"there are no metrics to draw in {path}")
     figure = Figure(figsize=(5 * len(names), 4), layout="constrained")
-    # Each metric gets a panel of its own.
     for axes, name in zip(figure.subplots(1, len(names), squeeze=False)[0], names, strict=True):
         for (way, curve), style in zip(summary["curves"].items(), LINE_STYLES, strict=False):
             points = [point for point in curve if name in point["metrics"]]

@@ -1,8 +1,4 @@
-"""Starts and stops real daemons on this machine, for `gossipd local`, the demo, benchmarks and
-system tests.
-
-`local_peer` starts one daemon and yields a `LocalPeer`. A daemon's *learner* is its child process
-that trains.
+"""Starts and stops real daemons on this machine, for trials, the demo, benchmarks and tests.
 
 Rules kept here:
 - each daemon is a `gossipd start` process on loopback with its own data directory;
@@ -66,7 +62,7 @@ class LocalPeer:
 
     @property
     def ticket(self) -> str:
-        """An invitation with which up to 10,000 peers can join its network."""
+        """A ticket with which up to 10,000 peers can join its network."""
         if not self._ticket:
             self._ticket = self.call("network.invite", uses=10_000)["ticket"]
         return self._ticket
@@ -86,9 +82,7 @@ class LocalPeer:
         return call(self.target, method, params)
 
     def call_about(self, job: str, method: str, **params: Any) -> Any:
-        """Like `call`, but about the named job instead of the one that it trains. Raises
-        ControlError.
-        """
+        """Like `call`, but about the named job instead of the one that it trains."""
         return call(self.target._replace(job=job), method, params)
 
     def approve(self) -> None:
@@ -186,8 +180,7 @@ def local_peer(
 def wait_until(
     condition: Callable[[], bool], limit_s: float, what: str, *, poll_s: float = POLL_S
 ) -> float:
-    """Wait for a condition. Returns the seconds it took. Raises TimeoutError with the text
-    `what`."""
+    """Wait for a condition. Returns the seconds it took. Raises TimeoutError that says `what`."""
     began = time.monotonic()
     while not condition():
         if time.monotonic() - began > limit_s:
@@ -202,8 +195,9 @@ def is_finished(train: Mapping[str, Any]) -> bool:
 
 
 def distance_of_exports(paths: Sequence[Path]) -> float | None:
-    """Compute how far the exported models x_i are from their mean x̄: sqrt(mean ‖x_i − x̄‖²) /
-    ‖x̄‖. Returns None if x̄ is zero.
+    """Compute how far the exported models x_i are from their mean x̄.
+
+    Returns sqrt(mean ‖x_i − x̄‖²) / ‖x̄‖, or None if x̄ is zero.
     """
     import numpy as np
     from safetensors.numpy import load_file

@@ -1,13 +1,11 @@
 """Runs `gossipd demo`: five real daemons train together, one is killed, and a new one joins.
 
-The demo starts `gossipd start` processes and uses their control API, as any script could. The data
-set is split into *parts*, one for each peer. All reported numbers are measured. For comparison, the
-same code also trains on each part alone. To *mix* is to average a model with those of the
-neighbours.
+The demo starts `gossipd start` processes and uses their control API, as any program could. All
+reported numbers are measured. For comparison, the same code also trains on each peer's part alone.
+Start reading at `Demo.run`.
 
-`Demo.run` lists the steps. The *newcomer* is the peer that joins during the training; the keys of
-the summary call it the *joiner*. The *survivors* are the first peers, without the one that is
-killed.
+The *survivors* are the first peers, without the one that is killed. The *newcomer* joins during the
+training; the keys of the summary say `joiner`.
 """
 
 from __future__ import annotations
@@ -164,9 +162,7 @@ class Demo:
     # The steps.
 
     def _alone(self) -> list[float]:
-        """Train on each part alone, with as many steps as in the whole run, and return the
-        accuracies.
-        """
+        """Train on each part alone, with as many steps as the run has. Returns the accuracies."""
         from learner.job.reading import job_from_toml
 
         job = self._folder / "job.json"
@@ -189,13 +185,10 @@ class Demo:
         return [float(accuracy[str(part)]) for part in range(PARTS)]
 
     def _start(self, index: int) -> Peer:
-        """Start the daemon for part `index`. The first daemon gets the job, and the others join
-        it.
-        """
+        """Start the daemon for part `index`. The first one gets the job, and the others join it."""
         name = f"peer{index + 1}"
         flags = ["--job", str(self._job)]
         if self._peers:
-            # A ticket is the secret text that admits a peer to the network.
             flags = ["--join", self._peers[0].daemon.ticket]
         daemon = local_peer(name, self._folder / name, ["--part", f"{index + 1}/{PARTS}", *flags])
         peer = Peer(self._stack.enter_context(daemon))
@@ -203,9 +196,7 @@ class Demo:
         return peer
 
     def _kill(self) -> tuple[Peer, float]:
-        """Kill one peer with SIGKILL. Returns that peer, and the seconds until all others knew of
-        its death.
-        """
+        """Kill one peer with SIGKILL. Returns it, and the seconds until all others knew of that."""
         victim = self._peers.pop(2)
         self._progress.say(f"kill -9 {victim.name}")
         killed_at = victim.daemon.kill()
@@ -349,9 +340,7 @@ def _entry_round(rows: list[dict[str, Any]], start: int, *, mixed: int) -> int |
 
 
 def _succeeded(summary: dict[str, Any]) -> bool:
-    """Return whether every peer is better than the mean of training alone, and all links are
-    repaired.
-    """
+    """Whether every peer is better than the mean of training alone, and all links are repaired."""
     better = all(a > summary["alone_mean_accuracy"] for a in summary["accuracy"].values())
     return bool(better and summary["healed"])
 

@@ -26,9 +26,7 @@ ERASE_LINE = "\r\x1b[K"
 
 
 class Progress:
-    """The display on standard output for a run of `rounds` rounds. With `quiet`, it prints
-    nothing.
-    """
+    """The display of a run on standard output. With `quiet`, it prints nothing."""
 
     def __init__(self, rounds: int, *, quiet: bool) -> None:
         self._rounds = max(rounds, 1)

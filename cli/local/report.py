@@ -1,9 +1,7 @@
-"""Formats the result of `gossipd local`, which trains a job with several daemons on this machine,
-as a table and as a picture.
+"""Formats the result of `gossipd local` as a table and as a picture.
 
-The `summary` comes from `cli.local.run.summarise`. A peer that `lies` was made malicious for a
-test. The *weights* are those with which a peer averages its neighbours' models. The *consensus
-distance* says how far the models are from each other.
+The `summary` comes from `cli.local.run.summarise`. Its key `lies` marks a Byzantine peer, and
+`weights` has a peer's mixing weights.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}
 def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
     """Format a table with one line for each peer, and a summary below it."""
     summary, notes = _with_unbiased_figures(summary)
-    # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the neighbours'
+    # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the partners'
     # models that did not arrive. OWN WEIGHT is the weight of a peer's own model in its average.
     scores = _score_columns(summary["peers"], of_script=of_script)
     if any(cell.startswith(EARLIER) for cells in scores.values() for cell in cells if cell):
@@ -62,8 +60,8 @@ def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
     alone = [peer["name"] for peer in summary["peers"] if peer["state"] == State.FINISHED_ALONE]
     if alone and len(rows) > 1:
         words.append(f"ALONE at the end, without partners to mix with: {', '.join(alone)}")
-    # A shortfall is the daemon's note on why a peer's model is not clearly better than always
-    # giving the same answer, and on what to do about that.
+    # A shortfall is the daemon's note on why a peer's model is not clearly better than the constant
+    # answer, and on what to do about that.
     shortfalls = [
         f"{peer['name']}: {peer['shortfall']}"
         for peer in summary["peers"]

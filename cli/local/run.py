@@ -1,9 +1,5 @@
 """Runs `gossipd local JOB.toml`: trains a job with real daemons on this machine, and reports.
 
-The data set is split into *parts*, one for each peer. A *liar* is a peer that is made malicious for
-a test. The *consensus distance* says how far the peers' models are from their mean. The *merge* is
-the averaging after the last round. This module controls the daemons through their API.
-
 Rules kept here:
 - there is one daemon per part of the data. All are connected before the job is submitted, so that
   they start together;
@@ -69,15 +65,13 @@ MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """What to run: the job as it will be submitted, and the peers' names. The last `liars` peers
-    are malicious and use `attack`. `script` is what each peer runs, if the job needs a script.
-    """
+    """What to run."""
 
-    job: Job
-    names: tuple[str, ...]
+    job: Job  # as it will be submitted
+    names: tuple[str, ...]  # of the peers
     attack: str = ""
-    liars: int = 0
-    script: Script | None = None
+    liars: int = 0  # so many of the last peers are Byzantine, and use `attack`
+    script: Script | None = None  # what each peer runs, if the job needs a script
 
     @property
     def parts(self) -> int:
@@ -85,19 +79,18 @@ class Setup:
         return self.job.partition.parts if self.job.partition.kind != "none" else 0
 
     def lies(self, index: int) -> bool:
-        """Whether this peer is malicious."""
+        """Whether this peer is Byzantine."""
         return index >= len(self.names) - self.liars
 
 
 @dataclass(slots=True)
 class Peer:
-    """One daemon with its newest metrics (`now`) and those of all rounds (`history`, oldest
-    first)."""
+    """One daemon with its metrics."""
 
     daemon: LocalPeer
     lies: bool = False
-    now: dict[str, Any] = field(default_factory=dict)
-    history: list[dict[str, Any]] = field(default_factory=list)
+    now: dict[str, Any] = field(default_factory=dict)  # the newest metrics
+    history: list[dict[str, Any]] = field(default_factory=list)  # of all rounds, oldest first
     script_run: dict[str, Any] = field(default_factory=dict)  # its last run, as in job.runs
 
     @property
@@ -152,7 +145,7 @@ def run_local(
 
     `data_dir` is the folder with torchvision data sets (default: the current one). `script` is what
     each peer runs, for a job that needs one. With an `attack`, the last `liars` peers are
-    malicious. Raises SchemaError if the job does not fit the number of peers."""
+    Byzantine. Raises SchemaError if the job does not suit the number of peers."""
     if job.trains_script and not script:
         hint = "write --train 'python train.py'"
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
@@ -302,8 +295,7 @@ def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> lis
         )
         return Peer(stack.enter_context(daemon), setup.lies(index))
 
-    # The first daemon founds the network. The others join with its ticket, the secret that admits a
-    # peer.
+    # The first daemon founds the network, and the others join with its ticket.
     first = start_peer(0)
     with ThreadPoolExecutor(STARTERS) as pool:
         join = ("--join", first.daemon.ticket)
@@ -311,7 +303,7 @@ def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> lis
     peers = [first, *(future.result() for future in others)]
     wait_until(lambda: all_there(peers), 30 + len(peers), "all daemons know each other")
     first.daemon.call("job.submit", job=as_submitted(setup.job))
-    # A job with code or a pretrained model needs the approval of each other peer's owner.
+    # A job with code or a base needs the approval of each other peer's owner.
     if setup.job.brings_code or setup.job.model.base:
         for peer in peers[1:]:
             peer.daemon.approve()
@@ -319,9 +311,7 @@ def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> lis
 
 
 def lie(setup: Setup, index: int) -> list[str]:
-    """Return the flags that make peer `index` malicious and name its accomplices; none for an
-    honest peer.
-    """
+    """Return the flags that make peer `index` Byzantine and name its accomplices, if it lies."""
     if not setup.lies(index):
         return []
     others = [n for i, n in enumerate(setup.names) if setup.lies(i) and i != index]
@@ -407,9 +397,7 @@ def _await_scripts(
 
 
 def _has_named_runs(peer: Peer) -> bool:
-    """Return whether the script has a config or names its runs. Such a script may start another
-    run.
-    """
+    """Whether the script has a config or names its runs, and so may start another run."""
     job = peer.daemon.call("job.show")["job"]
     return bool(job.get("experiment", {}).get("number"))
 

@@ -2,7 +2,7 @@
 
 Rules kept here:
 - the scripts start after the job is submitted, and each runs once: a crash ends the trial;
-- only the first peer's script gets the values of --set. The others follow it, as partners do;
+- only the first peer's script gets the values of --set. It is the leader, and the others follow it;
 - at the end of the `with` block, all processes of the scripts have ended.
 """
 
@@ -46,18 +46,14 @@ class Script:
 
 @dataclass(frozen=True, slots=True)
 class RunningScript:
-    """The running script of the peer `name`. `log` is the file with its output; None if the output
-    goes to the user.
-    """
+    """The running script of the peer `name`."""
 
     name: str
     process: subprocess.Popen[bytes]
-    log: Path | None
+    log: Path | None  # the file with its output; None if the output goes to the user
 
     def has_ended(self) -> bool:
-        """Return whether the script has ended. Raises PeerFailed with its last lines if it has
-        crashed.
-        """
+        """Whether the script has ended. Raises PeerFailed with its last lines after a crash."""
         code = self.process.poll()
         if not code:
             return code is not None

@@ -1,13 +1,11 @@
 """Runs `gossipd check-system`, which tests whether this machine does what gossipd relies on.
 
-Each *trial* tests one service of `gossipd.system`, such as file locks or private folders. The last
-one trains with two real daemons.
-
-A trial is a function in TRIALS. It gets the temporary folder, and raises an exception if it fails.
+Each function in TRIALS checks one service of `gossipd.system`, such as file locks or private
+folders, and raises an exception if that fails. The last one trains with two real daemons.
 
 Rules kept here:
-- a trial that fails hides no other;
-- the trials use a temporary folder and loopback, and none of the owner's data or settings;
+- a check that fails hides no other;
+- the checks use a temporary folder and loopback, and none of the owner's data or settings;
 - the report is for strangers, so it has neither the machine's name nor the path of the user's home.
 """
 
@@ -50,7 +48,7 @@ class TrialFailed(Exception):
 
 
 def check_system(parent: Path | None) -> int:
-    """Run all trials in a new folder within `parent`, and print the report. Returns an exit code.
+    """Run all checks in a new folder within `parent`, and print the report. Returns an exit code.
 
     Without `parent`, the data directory is used, or else its nearest parent folder that exists.
     """
@@ -62,7 +60,7 @@ def check_system(parent: Path | None) -> int:
         folder = Path(tempfile.mkdtemp(dir=parent)).absolute()
     except OSError as error:
         sys.exit(f"gossipd: cannot write in {parent}: {error.strerror}; name another --folder")
-    # The owner's settings in the environment must not reach the trials' daemons.
+    # The owner's settings in the environment must not reach the checks' daemons.
     for name in [name for name in os.environ if name.startswith("GOSSIPD_")]:
         del os.environ[name]
     interrupt_on_sigterm()
@@ -89,7 +87,7 @@ def _describe_machine() -> None:
 
 
 def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
-    """Run one trial and print its result. Returns whether it has passed."""
+    """Run one check and print its result. Returns whether it has passed."""
     began = time.monotonic()
     try:
         trial(folder)
@@ -161,7 +159,7 @@ def _local_connection(folder: Path) -> None:
 
 
 def _two_daemons(folder: Path) -> None:
-    """Let two daemons train together. Then kill one: its training process must end, and the other
+    """Let two daemons train together. Then kill one: its learner must end, and the other
     daemon must notice. Finally, start it again on the same port.
     """
     if lacks_torch():
@@ -178,7 +176,6 @@ def _two_daemons(folder: Path) -> None:
         wait_until(lambda: _has_finished(first) and _has_finished(second), TRAINING_S, "training")
         if not any(row["mixed"] for row in second.call("metrics.get")["history"]):
             raise TrialFailed("they have trained, but exchanged no model")
-        # Crash the second daemon. Its learner is the child process that trains.
         learner = second.call("train.status")["learner_pid"]
         second.kill()
         wait_until(lambda: bool(first.events("member.dead")), WAIT_S, "a crash is noticed")

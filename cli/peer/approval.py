@@ -1,21 +1,12 @@
-"""Lets `gossipd start` ask the peer's owner whether another member's job may train on the owner's
-data.
+"""Lets `gossipd start` ask the owner to approve another member's job.
 
 A thread follows the daemon's events through the control API, like any client, and asks in the
 terminal in which the daemon was started. Without a terminal, or if the daemon runs in the
 background of one, the log says which command approves the job.
 
-A second thread is for jobs with secure aggregation (`sums`). There, the owner also approves the
-members that *count* as partners in a sum. The thread asks about members that the job needs and that
-have joined after the approval.
-
-In this module, `answer` is what the API's method `job.show` returns. These of its keys matter:
-- "unapproved": why the job waits for the owner; empty if it does not;
-- "data_change": a change of the owner's records, which needs an approval too. The records may
-  change again during the question; `with_further_change` then returns a new answer to ask about;
-- "lower_threshold": the job's request to share statistics of fewer records than the owner allows;
-- "is_added": the job computes sums over all sites' records, and its last version may have lacked
-  this site.
+With secure aggregation, the owner also approves the members that *count* towards the smallest sum
+group. A second thread asks about members that the job needs and that have joined after the
+approval.
 """
 
 from __future__ import annotations
@@ -83,12 +74,12 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
             answer = call(target, "job.show")
             if answer["job"] is None:
                 continue
-            # Only `gossipctl job approve` or the browser page ends a withdrawal.
+            # Only `gossipctl job approve` or the page ends a withdrawal.
             if answer.get("withdrawal"):
                 print(f"{printable_lines(answer['unapproved'])}; {TO_RETURN}", flush=True)
                 approves = False
                 continue
-            if not answer.get("unapproved"):
+            if not answer.get("unapproved"):  # the reason why the job waits for the owner
                 continue
             if approves and answer.get("code"):
                 print("the job brings code, so it waits for you: gossipctl job approve", flush=True)
@@ -140,22 +131,20 @@ def _approve_unasked(target: Target, answer: ShownJob) -> None:
     owner.
     """
     arguments = _unseen_members(answer) | shown_data(answer)
-    if answer.get("is_added"):
+    if answer.get("is_added"):  # the job has totals, and its last version may have lacked this site
         print(f"ATTENTION: {ADDED}", flush=True)
     if change := answer.get("data_change"):
         print(f"ATTENTION: {printable_lines(change['text'])}", flush=True)
         if change["needs_owner"]:
             print("this change waits for you: gossipctl job approve", flush=True)
             return
-    if request := answer.get("lower_threshold"):
+    if request := answer.get("lower_threshold"):  # the threshold for small cells
         print(f"--approve lowers no threshold: your site keeps {request['own']}", flush=True)
     _approve(target, answer, arguments)
 
 
 def _unseen_members(answer: ShownJob) -> dict[str, Any]:
-    """Return the arguments of `job.approve` which say that the owner has not been shown the
-    members.
-    """
+    """Return the arguments of `job.approve` which say that the owner has not seen the members."""
     return {"unseen": True} if answer.get("sums") else {}
 
 
@@ -165,6 +154,7 @@ def _ask(target: Target, answer: ShownJob) -> None:
         # Name what the owner was shown, so that the approval covers no later change.
         arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
         _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
+        # The owner's records may have changed again during the question.
         if changed := with_further_change(target, answer):
             _ask(target, changed)
     else:

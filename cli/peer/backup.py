@@ -1,13 +1,10 @@
-"""The commands `gossipd backup`, `restore` and `downgrade`, which work with copies of a peer's data
-directory.
+"""The commands `gossipd backup`, `restore` and `downgrade`, for copies of a data directory.
 
-When an update converts the data directory to a new format, a copy of the old data is *kept*.
+When an upgrade converts the data directory to a new format, a copy of the old data is kept.
 `downgrade` returns to that copy.
 
-Each command is a function that gets the arguments and the data directory, and returns the text to
-print. Older data may be out of date in ways that matter for security. For example, they lack a
-later *revocation*, which excludes a member from the network. So `restore` and `downgrade` tell the
-owner what to check.
+Older data may be out of date in ways that matter for security. For example, they lack a later
+revocation. So `restore` and `downgrade` tell the owner what to check.
 """
 
 from __future__ import annotations
@@ -61,7 +58,7 @@ STOPS_S = 10.0
 
 
 class NothingKept(Exception):
-    """There is no copy of the data from before an update."""
+    """There is no copy of the data from before an upgrade."""
 
 
 def add_commands(commands: Any) -> None:
@@ -86,7 +83,7 @@ def add_commands(commands: Any) -> None:
 
 
 def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
-    """Wrap a command, so that it prints its result or its error and returns an exit code."""
+    """Wrap a command, so that it prints its text or its error and returns an exit code."""
 
     def reported(arguments: argparse.Namespace) -> int:
         from daemon.storage.backup import BackupFailed
@@ -152,7 +149,7 @@ def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _go_back(data_dir: Path) -> str:
-    """Replace the data by the copy from before the update. Returns the text for the user."""
+    """Replace the data by the copy from before the upgrade. Returns the text for the user."""
     from daemon.migration import DATA_VERSIONS
     from daemon.storage import audit
     from daemon.storage.kept import data_version, go_back, kept_copies
@@ -161,7 +158,6 @@ def _go_back(data_dir: Path) -> str:
     if not (data_dir / "state.db").exists():
         raise NothingKept(f"{data_dir} is no data directory of gossipd; name it with --data-dir")
     with locked(data_dir):
-        # Record the downgrade in the audit log, the peer's list of important actions.
         if kept_copies(data_dir):
             audit.note(data_dir, "downgrade")
         went_back = go_back(data_dir)

@@ -1,5 +1,4 @@
-"""The command `gossipd bundle`, which makes a folder from which a machine without internet can
-install gossipd.
+"""The command `gossipd bundle`, which makes a folder that installs gossipd without internet.
 
 pip collects and installs the wheels, and checks their hashes; cyclonedx-py lists the components.
 """

@@ -1,7 +1,6 @@
-"""Lists the licences of the Python packages that are shipped with gossipd, for an IT department.
+"""Lists the licences of the packages in the installer or in a bundle, for an IT department.
 
-The packages are in the installer, or in a *bundle*: the folder for offline installation that
-`gossipd bundle` makes. A bundle has a CycloneDX file, a standard list of software components.
+`gossipd bundle` puts them into a CycloneDX file, a standard list of software components.
 """
 
 from __future__ import annotations
@@ -32,8 +31,7 @@ def licence_of(package: metadata.Distribution) -> str:
 
 
 def complete_cyclonedx(file: Path, wheels: Iterable[Path]) -> None:
-    """Add the wheels' licences to a file that cyclonedx-py has written, and remove its guessed
-    sources.
+    """Add the wheels' licences to a file of cyclonedx-py, and remove its guessed sources.
 
     cyclonedx-py says that every wheel is from PyPI. But pip may have built a wheel, or used another
     index.

@@ -1,7 +1,6 @@
 """The command `gossipd gpu`, which tests this machine's GPU and prints a report for the developers.
 
-The tests run in a child process. They are repeated *confined*, in the sandbox that is used for code
-which comes with a job.
+The tests run in a child process. They are repeated in the sandbox that confines a job's own code.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ def _try(arguments: argparse.Namespace) -> int:
     if not HAS_SANDBOX:
         confined = Checked(True, ["Confined code was not tried: this system cannot confine it."])
     else:
-        try:  # in the sandbox, as for a job that brings its own code
+        try:  # `reach` turns the sandbox on
             confined = programs.ask(TryGpu(arguments.device, is_brief=True), reach=Reach())
         except (programs.ProgramFailed, OSError) as error:
             confined = Checked(False, [f"FAILED  confined code: {error}"])

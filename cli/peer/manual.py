@@ -1,6 +1,4 @@
-"""The command `gossipd manual`, which shows a page of the manual that is installed with the
-package.
-"""
+"""The command `gossipd manual`, which shows a page of the installed manual."""
 
 from __future__ import annotations
 

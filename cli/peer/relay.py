@@ -1,8 +1,6 @@
 """The command `gossipd relay`, which runs a relay in the foreground.
 
-A *relay* is a member of a network that does not train. It only passes on connections between
-*sites* (participants) that cannot reach each other. A new relay prints a *code*, with which the
-network's founder adds it.
+A new relay prints a code, with which the founder adds it to the network.
 """
 
 from __future__ import annotations
@@ -127,9 +125,7 @@ def _relay(arguments: argparse.Namespace) -> int:
 
 
 def _announce(arguments: argparse.Namespace, relay: Listening) -> None:
-    """Print where the relay listens, and its network or its code. Warn if others may not reach
-    it.
-    """
+    """Print the relay's addresses, and its network or code. Warn if others may not reach it."""
     from dataclasses import asdict
 
     from overlay.addresses import is_loopback, is_private, split_address

@@ -1,6 +1,4 @@
-"""Declares the command `gossipd run`, which runs the user's training script as a peer of a network.
-`cli.peer.script` does the work.
-"""
+"""Declares the command `gossipd run`, which `cli.peer.script` carries out."""
 
 from __future__ import annotations
 

@@ -1,13 +1,10 @@
 """Runs `gossipd run SCRIPT`: the user's training script in the foreground, with a daemon beside it.
 
-The *launcher* is the process of this command. The *job* describes the training that all peers
-share. *Totals* are sums over the data of all sites, which a script can ask for. To *mix* is to
-average models.
-
 Rules kept here:
 - a script may end before the job. A daemon that was started for it then goes on until the others
   have ended as well, so that they do not wait for it;
-- after a scheduler's signal (`launcher.foreground`), it waits for the script and for no other peer;
+- after a scheduler's signal (`cli.launcher.foreground`), the launcher waits for the script, and for
+  no other peer;
 - the exit code is that of the script, or 128 + n if signal n came before the script's start.
 """
 
@@ -54,8 +51,6 @@ def run_script(arguments: argparse.Namespace, job: Job | None) -> int:
     with open_launcher("gossipd run") as launcher:
         signals = launcher.signals
         display = launcher.display
-        # `signals` is a list that grows: it has the numbers of the signals that have told this
-        # command to stop. `display` prints lines for the user.
         try:
             code = _run_with_daemon(arguments, job, launcher)
         except ControlError as error:
@@ -78,11 +73,9 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     for flag in ("--set", "--fresh"):
         if any(word.partition("=")[0] == flag for word in command):
             display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
-    # Start a daemon, or use the one that runs already. `running.is_new` is true if this command has
-    # started it. That daemon then ends with this command.
+    # Start a daemon, which then ends with this command, or use the one that runs already.
     with running_daemon(arguments, signals, display) as running:
         daemon = running.daemon
-        # `watching` shows the daemon's progress while the script runs.
         with watching(daemon.target, display, running.log):
             with _expecting_script(daemon.target):
                 # A peer that joins a network gets the job from there, and does not submit one.
@@ -116,9 +109,7 @@ def _show_final_metrics(daemon: Daemon, display: Display) -> None:
 
 
 def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, str]:
-    """Return the environment variables that pass --set and --fresh to the script. Raises
-    ControlError.
-    """
+    """Return the script's environment variables for --set and --fresh. Raises ControlError."""
     variables = {}
     if arguments.set:
         variables[SET] = json.dumps(arguments.set)
@@ -173,9 +164,7 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
 
 
 def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> None:
-    """Wait until the job is finished or a signal comes. The script may have ended before the
-    job.
-    """
+    """After the script has ended, wait until the job is finished or a signal comes."""
     printed_waits: set[str] = set()
     with contextlib.suppress(ControlError):
         for polls in itertools.count():

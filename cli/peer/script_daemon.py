@@ -1,8 +1,5 @@
 """Finds or starts the daemon for the training script of `gossipd run`.
 
-The *launcher* is the process of `gossipd run`. `signals` is the list of signals that it has
-received; it grows while the functions here wait.
-
 Rules kept here:
 - a daemon that already runs with this data directory is used, and keeps running;
 - one that is about to end is waited for: it was told to stop, or its launcher was killed;
@@ -62,7 +59,8 @@ def running_daemon(
 ) -> Iterator[ScriptDaemon]:
     """Yield the daemon with this data directory. If it had to be started, it ends with the block.
 
-    Raises Interrupted, ControlError, and SchemaError for a wrong configuration."""
+    `signals` grows whenever the launcher receives one, which ends each wait here. Raises
+    Interrupted, ControlError, and SchemaError for a wrong configuration."""
     with contextlib.ExitStack() as stack:
         daemon_or_folder = _await_daemon_or_folder(arguments, signals, display, stack)
         if isinstance(daemon_or_folder, Path):

@@ -1,12 +1,8 @@
 """Submits the job for the script of `gossipd run`, unless the network has that job already.
 
-Submitting a job again would start a new run, so the hard part is to recognize the same job. `shown`
-is the daemon's answer to `job.show`, which describes the network's current job.
-
-The *template* is the job as its owner submitted it. A script then *plans* what the template leaves
-open, such as the length of the run, and the daemon *chooses* the keys of [algorithm] that are left
-open. So the network's job may differ from the file that it was made from. An *experiment* is a
-series of runs that a script makes from one template.
+Submitting a job again would start a new run, so the hard part is to recognize the same job. The
+network's job may differ from the file that it was made from: a script has fitted the template, and
+the daemon has chosen the keys of [algorithm] that were left open.
 
 `submit_job` tells three cases apart:
 - the job equals the template that this daemon has stored: nothing is submitted;
@@ -27,8 +23,7 @@ from learner.job.lengths import open_length_keys, with_length_of
 from learner.job.reading import default_script_job, job_from_table
 from learner.job.settings import Job
 
-# The releases whose daemons refuse a job with the section [plan], the settings for saving
-# bandwidth.
+# The releases whose daemons refuse a job with the section [plan].
 WITHOUT_PLANS = ("0.1.", "0.2.", "0.3.", "0.4.", "0.5.")
 
 
@@ -63,7 +58,7 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
         if template and length:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
-    # Carry over what the script has planned. In the other cases, the daemon keeps that itself.
+    # Carry over what the script has filled in. In the other cases, the daemon keeps that itself.
     if not length and not _is_fitted_from_template(shown):
         job = replace(_as_fitted(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
@@ -106,14 +101,12 @@ def _network_job(shown: ShownJob) -> Job:
 
 
 def _is_fitted_from_template(shown: ShownJob) -> bool:
-    """Return whether the current run belongs to an experiment whose template this peer has
-    submitted.
-    """
+    """Whether the current run belongs to an experiment whose template this peer has submitted."""
     return bool(shown.get("template") and _network_job(shown).experiment.number)
 
 
 def _as_fitted(job: Job, shown: ShownJob) -> Job:
-    """Return `job` with the values that a script has planned for the current job. Values that `job`
+    """Return `job` with the values that a script has fitted in the current job. Values that `job`
     sets itself are kept.
     """
     current = _network_job(shown)

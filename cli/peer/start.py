@@ -1,11 +1,7 @@
 """The command `gossipd start`, which runs a daemon in the foreground.
 
 The daemon's settings come from flags, environment variables and a configuration file. The data
-directory also *remembers* some settings, and the next start *recalls* them. A `Start` holds the
-resulting configuration, and what was recalled.
-
-`_start` runs the command: `_read_settings` checks all settings, and `_run_daemon` runs the daemon.
-The running daemon is a `Node`, and its `overlay` is the layer that connects it to other peers.
+directory also remembers some settings, which the next start recalls (`daemon.config.remembered`).
 """
 
 from __future__ import annotations
@@ -145,7 +141,6 @@ def _start(arguments: argparse.Namespace) -> int:
 
     from cli.launcher.lifeline import as_daemon
 
-    # `gossipd run` has launched this daemon. `as_daemon` stops it when that command ends.
     with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
         return _run_daemon(arguments, start, job)
 
@@ -196,7 +191,6 @@ def _read_settings(arguments: argparse.Namespace) -> tuple[Start, Job | None]:
     except SchemaError as error:
         problems += error.problems
     try:
-        # The folder of pretrained models (bases), which a job may name.
         bases_dir = None if start is None else start.config.bases_dir
         job = job_of(arguments.job, bases_dir) if arguments.job is not None else None
     except SchemaError as error:
@@ -263,8 +257,8 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
         _remember(start)
         overlay = node.overlay
-        # The owner must approve a job before it uses the owner's data. On a terminal, the daemon
-        # asks for that. With --approve, it approves the first job without a question.
+        # On a terminal, ask the owner to approve each job. --approve approves the first one
+        # without a question.
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:
             from cli.peer.approval import watch_jobs  # imported here: few daemons need it
