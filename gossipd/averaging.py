@@ -107,7 +107,7 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
     arrays = {name: _on_cpu(name, value) for name, value in _named(x).items()}
     target = _with_longer_timeout(target, parameters["timeout"])
     query = urlencode(parameters, doseq=True)
-    with _post_file(target, query, _safetensors_parts(arrays)) as (response, file):
+    with _post_file(target, query, _safetensors_buffers(arrays)) as (response, file):
         if response.status != 200:
             raise _failure(target, response)
         with connection_errors(target):
@@ -210,19 +210,19 @@ def _failure(target: Target, response: HTTPResponse) -> ControlError:
 # A safetensors file has the length of a JSON header in 8 bytes, the header, and the tensors' bytes.
 
 
-def _safetensors_parts(arrays: Mapping[str, Any]) -> list[Any]:
+def _safetensors_buffers(arrays: Mapping[str, Any]) -> list[Any]:
     """Return a safetensors file as a list of buffers. `arrays` are contiguous, on the CPU."""
     header = {}
-    parts = []
+    buffers = []
     end = 0
     for name, array in arrays.items():
         data = _bytes_of(array)
         offsets = [end, end + len(data)]
         header[name] = {"dtype": _dtype(array), "shape": array.shape, "data_offsets": offsets}
-        parts.append(data)
+        buffers.append(data)
         end += len(data)
     text = json.dumps(header).encode()
-    return [len(text).to_bytes(8, "little") + text, *parts]
+    return [len(text).to_bytes(8, "little") + text, *buffers]
 
 
 def _read_file(

@@ -25,7 +25,7 @@ from ignite.handlers import ParamScheduler
 from gossipd.attaching import attach
 from gossipd.peer import Peer
 from gossipd.script.terminal import say
-from gossipd.trainers.run import NOT_JOINT, founding_steps, tell_run_length, wait_for_joint_model
+from gossipd.trainers.run import NOT_JOINT, proposed_steps, tell_run_length, wait_for_joint_model
 from gossipd.trainers.schedules import Schedule, can_follow
 
 
@@ -88,9 +88,9 @@ class GossipHandler:
         resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
-            # `founding_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
+            # `proposed_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
             # because segmentation models are often really trained for a thousand epochs.
-            defaults["steps"] = founding_steps(
+            defaults["steps"] = proposed_steps(
                 self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)

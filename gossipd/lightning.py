@@ -20,7 +20,7 @@ from gossipd.script.terminal import say
 from gossipd.trainers import evaluation
 from gossipd.trainers.run import (
     NOT_JOINT,
-    founding_steps,
+    proposed_steps,
     tell_of_best,
     tell_run_length,
     wait_for_joint_model,
@@ -86,7 +86,7 @@ class GossipCallback(Callback):
         defaults = _attach_defaults(trainer, pl_module)  # the user's options override these
         if "steps" not in self._options and not trainer.fast_dev_run:
             epochs = self._wanted_step_count / _epoch_steps(trainer)
-            defaults["steps"] = founding_steps(
+            defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)

@@ -30,7 +30,7 @@ from gossipd.script.terminal import say
 from gossipd.trainers import evaluation
 from gossipd.trainers.run import (
     ENDLESS_STEPS,
-    founding_steps,
+    proposed_steps,
     tell_of_best,
     tell_run_length,
     wait_for_joint_model,
@@ -136,7 +136,7 @@ class GossipCallback(TrainerCallback):
         }
         if "steps" not in self._options:
             epochs = state.num_train_epochs if isinstance(data, Sized) else 0
-            defaults["steps"] = founding_steps(
+            defaults["steps"] = proposed_steps(
                 state.max_steps, resumed_at=state.global_step, epochs=epochs
             )
         return defaults

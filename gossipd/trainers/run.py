@@ -1,6 +1,6 @@
 """Relates a trainer's number of steps to the run's length, and waits for the end of the run.
 
-A callback calls `founding_steps` before it attaches, `tell_run_length` after it has attached, and
+A callback calls `proposed_steps` before it attaches, `tell_run_length` after it has attached, and
 `wait_for_joint_model` when the trainer has stopped.
 
 Rules kept here:
@@ -31,7 +31,7 @@ ENDLESS_STEPS = 1_000_000
 ENDLESS_EPOCHS = 1_000
 
 
-def founding_steps(
+def proposed_steps(
     wanted_steps: int, *, resumed_at: int, epochs: float, callback: str = "GossipCallback"
 ) -> int:
     """Propose the trainer's remaining steps as the run's length, or 0 to keep the job's length.

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from gossipd.quantities import data_size
 from gossipd.system.files import remove_tree
-from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, version_of
+from gossipd.trial.mirror import SMALL_BYTES, Mirror, files_in, stamp_of
 from gossipd.trial.originals import ORIGINALS_FOLDER, Originals, changed_files, is_of_tool
 from gossipd.trial.writes import CLOCK_TICK_S, DELETIONS_LOG, logged_paths
 
@@ -102,7 +102,7 @@ class ComparisonFiles:
 
     def __init__(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
-        self._before = self._versions()
+        self._before = self._stamps()
         self.root = self._folder if self._can_link() else None
 
     def _can_link(self) -> bool:
@@ -138,18 +138,18 @@ class ComparisonFiles:
                 f" folder. What {'they' if len(copies) > 1 else 'it'} had before is kept in"
                 f" {os.path.commonpath(list(copies.values()))}"
             )
-        after = self._versions()
+        after = self._stamps()
         if changed := {path for path, _ in self._before.items() ^ after.items()}:
             notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
         return notes
 
-    def _versions(self) -> dict[Path, tuple[int, int] | None]:
+    def _stamps(self) -> dict[Path, tuple[int, int] | None]:
         """Look at the user's files, apart from tools' folders and this command's own output."""
         outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
-        versions: dict[Path, tuple[int, int] | None] = {}
+        stamps: dict[Path, tuple[int, int] | None] = {}
         folders = [Path.cwd()]
         for folder in folders:
-            if len(versions) > MAX_WATCHED:
+            if len(stamps) > MAX_WATCHED:
                 break
             _, subfolders, files = next(os.walk(folder), ("", [], []))
             if "pyvenv.cfg" in files and folder != folders[0]:
@@ -159,8 +159,8 @@ class ComparisonFiles:
             for file in (folder / name for name in files):
                 with contextlib.suppress(OSError):
                     if not any(os.path.samestat(file.stat(), output) for output in outputs):
-                        versions[file] = version_of(file)
-        return versions
+                        stamps[file] = stamp_of(file)
+        return stamps
 
 
 def shared_files_note(logs: Iterable[Path]) -> str:

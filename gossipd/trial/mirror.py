@@ -88,14 +88,14 @@ class Mirror:
     def detach(self, path: Path, *, keeps_content: bool = True) -> None:
         """Replace each link on an absolute path that leads out of the mirror, so that a change of
         that path stays within it."""
-        for step in (*reversed(path.parents), path):
-            if not step.is_symlink() or not step.parent.resolve().is_relative_to(self.root):
+        for level in (*reversed(path.parents), path):
+            if not level.is_symlink() or not level.parent.resolve().is_relative_to(self.root):
                 continue
-            source = step.resolve()
+            source = level.resolve()
             if source.is_relative_to(self.root):  # the script's own link
                 continue
             # Build it aside, because the script's workers may read there meanwhile.
-            unfinished = step.with_name(f".gossipd-{os.getpid()}")
+            unfinished = level.with_name(f".gossipd-{os.getpid()}")
             if source.is_dir():
                 self._add_tree(source, unfinished)
             elif source.is_file() and keeps_content:
@@ -104,7 +104,7 @@ class Mirror:
                 unfinished.touch()
             else:
                 continue
-            _put_in_place(unfinished, step)
+            _put_in_place(unfinished, level)
 
     def new_entries(self, folder: Path | None = None) -> Iterator[Path]:
         """Yield the topmost files and folders that the user does not have."""
@@ -125,7 +125,7 @@ class Mirror:
             with contextlib.suppress(OSError):  # a folder with written files stays
                 if _is_real_folder(place):
                     place.rmdir()
-                elif is_needless or version_of(place) in map(version_of, sources):
+                elif is_needless or stamp_of(place) in map(stamp_of, sources):
                     place.unlink()
 
 
@@ -145,7 +145,7 @@ def _put_in_place(new: Path, link: Path) -> None:
         new.unlink(missing_ok=True)
 
 
-def version_of(file: Path) -> tuple[int, int] | None:
+def stamp_of(file: Path) -> tuple[int, int] | None:
     """Return a file's size and the time of its last change; None if there is no such file."""
     try:
         status = file.stat()

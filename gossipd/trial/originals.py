@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-from gossipd.trial.mirror import Mirror, files_in, version_of
+from gossipd.trial.mirror import Mirror, files_in, stamp_of
 
 ORIGINALS_FOLDER = "originals"  # within the comparison's folder
 UNFINISHED = ".gossipd-"  # how the name of a copy begins until it is complete
@@ -73,7 +73,7 @@ def changed_files(root: Path) -> Iterator[tuple[Path, Path]]:
     """Yield each changed or deleted file with its copy, and delete the other copies in `root`."""
     for copy in files_in(root):
         file = Mirror(root).original_of(copy)
-        if copy.name.startswith(UNFINISHED) or version_of(file) == version_of(copy):
+        if copy.name.startswith(UNFINISHED) or stamp_of(file) == stamp_of(copy):
             with contextlib.suppress(OSError):
                 copy.unlink()
         else:
