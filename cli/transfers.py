@@ -227,16 +227,16 @@ def _export_by_path(target: Target, path: Path, params: dict[str, Any]) -> Expor
     """Let an older daemon write the file itself. Raises ControlError, also if the file does not
     appear here.
     """
-    before = _version_of(path)
+    before = _stamp_of(path)
     with _older_paths():
         result = call(target, "model.export", {"path": str(path), **params})
-    if _version_of(path) in (None, before):
+    if _stamp_of(path) in (None, before):
         message = f"the daemon has written {path}, but the file is not here: {OLDER}"
         raise ControlError(REFUSED, message, {"kind": "bad_path"})
     return result
 
 
-def _version_of(path: Path) -> tuple[int, int, int] | None:
+def _stamp_of(path: Path) -> tuple[int, int, int] | None:
     """Return the fields of `stat` that change when a file is written; None if there is no file."""
     with suppress(OSError):
         metadata = path.stat()

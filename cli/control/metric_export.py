@@ -134,7 +134,7 @@ def to_tensorboard(history: History, folder: Path) -> None:
         events.add_event(Event(wall_time=began_at, summary=summary))
         events.close()
     writer = Writer(str(folder))
-    for row, name, value in _samples(history.rounds):
+    for row, name, value in _points(history.rounds):
         writer.add_scalar(name, value, row["round"], wall_time=row["at"])
     writer.close()
 
@@ -159,13 +159,13 @@ def to_mlflow(
         if "." not in key and key in settings:  # a key such as `seed` is in both: keep the job's
             settings[f"job.{key}"] = settings[key]
         settings[key] = value
-    samples = list(_samples(history.rounds))
+    points = list(_points(history.rounds))
     keys = mlflow_names(settings)
-    names = mlflow_names(name for _, name, _ in samples)
+    names = mlflow_names(name for _, name, _ in points)
     parameters = [Param(keys[key], str(value)[:MAX_VALUE]) for key, value in settings.items()]
     metrics = [
         Metric(names[name], value, int(1000 * row["at"]), row["round"])
-        for row, name, value in samples
+        for row, name, value in points
     ]
     try:
         client = MlflowClient()
@@ -217,7 +217,7 @@ def _accepted(name: str) -> str:
     return re.sub(r"[ ./]$|[ .](?=/)", "_", accepted)
 
 
-def _samples(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
+def _points(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
     """Yield (round, name, value) for each finite figure of these rounds."""
     for row in rows:
         for name, value in figures(row).items():

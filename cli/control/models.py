@@ -23,10 +23,10 @@ from cli.control.run_names import (
     HELP,
     find_run,
     finding_run,
-    fitting_runs,
     is_id,
     listed_runs,
     run_id,
+    runs_named,
 )
 from cli.control.run_table import incomplete_note
 from cli.printable import printable
@@ -294,7 +294,7 @@ def _import(target: Target, arguments: Arguments) -> None:
     may_be_run = not is_file_name and not file.exists()
 
     def ask() -> Any:
-        if may_be_run and (is_id(word) or fitting_runs(listed_runs(target), word)):
+        if may_be_run and (is_id(word) or runs_named(listed_runs(target), word)):
             return call(target, "model.import", {"path": run_id(target, word)})
         return import_model(target, file)
 

@@ -41,19 +41,19 @@ def listed_runs(target: Target) -> list[DescribedRun]:
         raise
 
 
-def fitting_runs(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
+def runs_named(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
     """Return the runs whose name or number is `word`.
 
     For a script's run, users type its `row`. For other runs, they type the key `number`, which is
     the version of the job.
     """
     has_row_numbers = any("row" in run for run in runs)
-    fitting = []
+    named = []
     for run in runs:
         number = run.get("row") if has_row_numbers else run["number"]
         if word and word in (run.get("name"), str(number or "")):
-            fitting.append(run)
-    return fitting
+            named.append(run)
+    return named
 
 
 def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
@@ -65,19 +65,17 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
         # A run may have trained under several versions of its job. Each version has its own id, and
         # any of these ids names the run.
         return next((run for run in runs if word in run.get("versions", [run["run"]])), None)
-    fitting = fitting_runs(runs, word)
-    if len(fitting) == 1:
-        return fitting[0]
-    if not fitting:
+    named = runs_named(runs, word)
+    if len(named) == 1:
+        return named[0]
+    if not named:
         message = f"no run has the number or name {word[:100]!r}; gossipctl job runs shows them"
         raise ControlError(REFUSED, message, {"kind": "unknown_run"})
     # List the newest of these runs, so that the user can choose one.
-    choices = [
-        f"{label} ({run['run']})" for run, label in zip(fitting, labels(fitting), strict=True)
-    ]
+    choices = [f"{label} ({run['run']})" for run, label in zip(named, labels(named), strict=True)]
     if len(choices) > MAX_CHOICES:
         choices[:-MAX_CHOICES] = [f"{len(choices) - MAX_CHOICES} earlier ones: gossipctl job runs"]
-    first = f"{word!r} fits {len(fitting)} runs; give the number or the id of one:"
+    first = f"{word!r} fits {len(named)} runs; give the number or the id of one:"
     raise ControlError(REFUSED, "\n".join([first, *choices]), {"kind": "unknown_run"})
 
 

@@ -21,7 +21,7 @@ TRAIN_LOSS = "train_loss"
 # gossipd computes many metrics from a script's outputs. The table has room only for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
 # This sign follows the state of a run that has warnings.
-MARK = "*"
+WARNING_SIGN = "*"
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
 MAX_NOTES = 5  # the most notes on incomplete runs
@@ -76,7 +76,7 @@ def _state(run: DescribedRun) -> str:
     if not run["is_finished"]:
         return f"{run['state']}, round {run['round']}"
     state = f"{run['state']}, incomplete" if run.get("missing") else run["state"]
-    return state + MARK if run["warnings"] else state
+    return state + WARNING_SIGN if run["warnings"] else state
 
 
 def _owner_count(run: DescribedRun) -> str | None:
@@ -166,7 +166,7 @@ def _notes(runs: Sequence[DescribedRun]) -> list[str]:
         notes.append(f"evaluated on {span} held-out records of this peer; --json has all metrics")
     for warning in dict.fromkeys(warning for run in runs for warning in run["warnings"]):
         rows = ", ".join(str(run["row"]) for run in runs if warning in run["warnings"])
-        notes.append(printable(f"{MARK} run {rows}: {warning}"))
+        notes.append(printable(f"{WARNING_SIGN} run {rows}: {warning}"))
     if any(run.get("earlier_metrics") for run in runs):
         notes.append(EARLIER_NOTE)
     incomplete = [run for run in runs if run.get("missing")]

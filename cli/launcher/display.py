@@ -18,11 +18,11 @@ from gossipd.printable import printable, printable_lines, unescaped
 from gossipd.system.status_line import StatusLine, open_status_line
 
 BAR_WIDTH = 16
-# Without a terminal, one line is printed for each tenth of a run's rounds (PARTS), with at least
+# Without a terminal, one line is printed for each tenth of a run's rounds (STAGES), with at least
 # MIN_PAUSE_S between lines. A wait that has lasted MIN_PAUSE_S also gets a line, once for each kind
 # of wait in each tenth. If nothing changes, a line after MAX_PAUSE_S shows that a long run is still
 # alive.
-PARTS = 10
+STAGES = 10
 MIN_PAUSE_S = 10.0
 MAX_PAUSE_S = 1800.0
 # A warning that repeats is shown again after this time, as in the daemon's log.
@@ -36,7 +36,7 @@ class Progress:
     # The run's name.
     run: str = ""
     # The completed fraction, from 0 to 1; None before the first round.
-    share: float | None = None
+    fraction: float | None = None
     # Numbers as text, such as the round and the loss.
     figures: str = ""
     # What the peer waits for; '' while it trains.
@@ -45,8 +45,8 @@ class Progress:
     def text(self, *, with_bar: bool) -> str:
         """Format the progress as one line."""
         words = [f"{self.run}:"] if self.run else []
-        if with_bar and self.share is not None:
-            filled = "#" * int(BAR_WIDTH * min(self.share, 1.0))
+        if with_bar and self.fraction is not None:
+            filled = "#" * int(BAR_WIDTH * min(self.fraction, 1.0))
             words.append(f"[{filled:.<{BAR_WIDTH}}]")
         words.append(", ".join(part for part in (self.figures, self.wait) if part))
         return " ".join(words)
@@ -98,7 +98,7 @@ class Display:
             self._wait_began_at = now
         if wait and now - self._wait_began_at < MIN_PAUSE_S:
             return
-        stage = (progress.run, int(PARTS * (progress.share or 0)))
+        stage = (progress.run, int(STAGES * (progress.fraction or 0)))
         if stage != self._stage:
             self._stage = stage
             self._printed_waits.clear()

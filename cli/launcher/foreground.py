@@ -29,7 +29,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from cli.launcher.display import Display, open_display
-from cli.launcher.guard import Guard, open_guard
+from cli.launcher.watchdog import Watchdog, open_watchdog
 from gossipd.cores import script_thread_variables
 from gossipd.script.processes.preemption import MARKER, SIGNAL_SPREAD_S
 from gossipd.system import processes
@@ -60,7 +60,7 @@ class Launcher:
     # The signals that the launcher has received, except `interrupts`. Handlers append to this list.
     signals: list[int]
     display: Display
-    guard: Guard
+    watchdog: Watchdog
     # Each Ctrl-C that was meant for the script.
     interrupts: list[int] = field(default_factory=list)
 
@@ -70,10 +70,10 @@ def open_launcher(program: str) -> Iterator[Launcher]:
     """Take over the signals and the terminal for the command `program`, until the block ends."""
     with (
         noted_signals() as signals,
-        open_guard() as guard,
+        open_watchdog() as watchdog,
         open_display(program) as display,
     ):
-        yield Launcher(signals, display, guard)
+        yield Launcher(signals, display, watchdog)
 
 
 @contextmanager
@@ -104,7 +104,7 @@ def run_command(
     """
     signals = launcher.signals
     display = launcher.display
-    guard = launcher.guard
+    watchdog = launcher.watchdog
     marker = _new_marker(socket)
     can_be_preempted = bool(processes.scheduler_signals())
     environment = {
@@ -118,20 +118,20 @@ def run_command(
     for name in PATH_VARIABLES:
         if path := environment.get(name):
             environment[name] = str(Path(os.path.expanduser(path)).absolute())
-    guard.add_variable(MARKER, str(marker))
+    watchdog.add_variable(MARKER, str(marker))
     try:
         script = processes.start(command, env=environment)
     except OSError as error:
         display.say(f"cannot start {command[0]}: {error.strerror}")
         return 127
-    guard.add_process(script.pid)
+    watchdog.add_process(script.pid)
     if can_be_preempted:
         _pass_signals_on(script, marker, launcher)
     else:
         script.wait()
         launcher.interrupts.extend(signals)  # there is only Ctrl-C
         signals.clear()
-    guard.dismiss()
+    watchdog.dismiss()
     return processes.shell_exit_code(script.wait())
 
 

@@ -189,7 +189,7 @@ def _progress(request: Request, progress: Progress, runs_done: int) -> display.P
     run, or None while it is starting.
     """
     runs = len(WAYS) * len(request.seeds)
-    share = (runs_done + (progress.share or 0.0)) / runs
+    fraction = (runs_done + (progress.share or 0.0)) / runs
     figures = f"{progress.way} (run {runs_done + 1} of {runs}), "
     figures += "starting" if progress.share is None else f"{100 * progress.share:.0f} %"
-    return display.Progress(share=share, figures=figures)
+    return display.Progress(fraction=fraction, figures=figures)

@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.launcher.display import open_display
-from cli.launcher.guard import open_guard
+from cli.launcher.watchdog import open_watchdog
 from cli.launcher.watching import watching
 from cli.local.daemons import (
     LocalPeer,
@@ -241,7 +241,7 @@ def run(
     """Start the daemons, train, stop them, and return the summary. Raises PeerFailed, ControlError,
     TimeoutError."""
     began = time.monotonic()
-    line = Line(shown=not quiet and sys.stderr.isatty())
+    line = ProgressLine(shown=not quiet and sys.stderr.isatty())
     with ExitStack() as stack:
         stack.callback(line.clear)
         line.show(f"starting {len(setup.names)} daemons")
@@ -262,7 +262,7 @@ def run(
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class ProgressLine:
     """A progress line that overwrites itself; only on a terminal."""
 
     shown: bool
@@ -326,7 +326,7 @@ def all_there(peers: Sequence[Peer]) -> bool:
     )
 
 
-def watch(peers: Sequence[Peer], job: Job, until: float, line: Line) -> None:
+def watch(peers: Sequence[Peer], job: Job, until: float, line: ProgressLine) -> None:
     """Show the progress until all have finished or the monotonic time `until` is reached. Raises
     PeerFailed."""
     while True:
@@ -345,12 +345,12 @@ def run_scripts(
     `until` came first. Raises PeerFailed, ControlError."""
     daemons = [peer.daemon for peer in peers]
     with ExitStack() as stack:
-        guard = stack.enter_context(open_guard())
+        watchdog = stack.enter_context(open_watchdog())
         if not quiet:
             display = stack.enter_context(open_display("gossipd local"))
             stack.enter_context(watching(daemons[0].target, display, None))
         scripts = stack.enter_context(
-            running_scripts(script, daemons, guard, parts=setup.parts, quiet=quiet)
+            running_scripts(script, daemons, watchdog, parts=setup.parts, quiet=quiet)
         )
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:

@@ -17,7 +17,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cli.launcher.guard import Guard
+from cli.launcher.watchdog import Watchdog
 from cli.local.daemons import STOP_S, LocalPeer, PeerFailed
 from gossipd.printable import printable
 from gossipd.script.runs.config_values import FRESH, SET
@@ -68,13 +68,13 @@ class RunningScript:
 
 @contextlib.contextmanager
 def running_scripts(
-    script: Script, daemons: Sequence[LocalPeer], guard: Guard, *, parts: int, quiet: bool
+    script: Script, daemons: Sequence[LocalPeer], watchdog: Watchdog, *, parts: int, quiet: bool
 ) -> Iterator[list[RunningScript]]:
     """Start the scripts, and end them with the block. Raises PeerFailed.
 
-    `parts` is the number of parts of the data, or 0 if each peer uses all data. The `guard` kills
-    the scripts if this process is killed. With `quiet`, no script writes to standard output, which
-    stays free for JSON.
+    `parts` is the number of parts of the data, or 0 if each peer uses all data. The `watchdog`
+    kills the scripts if this process is killed. With `quiet`, no script writes to standard output,
+    which stays free for JSON.
     """
     inherited = {name: value for name, value in os.environ.items() if name not in (SET, FRESH)}
     scripts = []
@@ -92,7 +92,7 @@ def running_scripts(
                 variables["GOSSIPD_DATA_PART"] = f"{index + 1}/{parts}"
             if index == 0 and script.values:
                 variables[SET] = json.dumps(script.values)
-            guard.add_variable("GOSSIPD_SOCKET", variables["GOSSIPD_SOCKET"])
+            watchdog.add_variable("GOSSIPD_SOCKET", variables["GOSSIPD_SOCKET"])
             if index == 0 and script.is_shown:
                 log = None
                 stdout = STDERR if quiet else STDOUT

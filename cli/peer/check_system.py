@@ -23,6 +23,6 @@ def add_commands(commands: Any) -> None:
 
 
 def _check(arguments: argparse.Namespace) -> int:
-    from cli.local.system_trials import check_system  # here: --help should not wait for it
+    from cli.local.system_checks import check_system  # here: --help should not wait for it
 
     return check_system(arguments.folder)

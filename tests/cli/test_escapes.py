@@ -10,7 +10,7 @@ import tomllib
 import pytest
 
 from cli import gossipd
-from cli.local.run import Line
+from cli.local.run import ProgressLine
 from gossipd.printable import escape_output, escaping
 from gossipd_study.commands.data import look, show_check
 from gossipd_study.drafts.options import NO_BASE
@@ -87,7 +87,7 @@ def test_every_command_escapes_what_it_prints(environment, capsys, tmp_path, com
 
 def test_a_progress_line_still_overwrites_itself(capsys):
     escape_output()
-    Line(shown=True).show(HOSTILE)
+    ProgressLine(shown=True).show(HOSTILE)
     assert capsys.readouterr().err == f"\r\x1b[K{SHOWN}"
 
 

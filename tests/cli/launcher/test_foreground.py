@@ -53,7 +53,7 @@ def launch(folder, script):
 def test_a_signal_arrives_once(tmp_path, send):
     with launch(tmp_path, COUNTING) as launcher:
         launcher.stdout.readline()
-        wait_until(lambda: len(descendants(launcher.pid)) == 3, 60, "guard and witness run")
+        wait_until(lambda: len(descendants(launcher.pid)) == 3, 60, "watchdog and witness run")
         getattr(os, send)(launcher.pid, signal.SIGUSR1)
         launcher.stdout.readline()
         wait_until(lambda: any(tmp_path.glob("*.preempted")), 60, "the marker is there")

@@ -2,13 +2,13 @@
 
 It kills the training scripts, and releases the terminal row that held the progress bar.
 
-The guard runs in its own session, so it survives a SIGKILL to the launcher's process group. It
+The watchdog runs in its own session, so it survives a SIGKILL to the launcher's process group. It
 reads a pipe from the launcher, and cleans up when that pipe closes. A launcher that ends normally
-kills the guard first.
+kills the watchdog first.
 
-The guard finds the scripts' processes by an environment variable that they inherit. Process groups
-would not work: a script shares the launcher's process group, so that it gets Ctrl-C, and each
-worker of torchrun has a group of its own.
+The watchdog finds the scripts' processes by an environment variable that they inherit. Process
+groups would not work: a script shares the launcher's process group, so that it gets Ctrl-C, and
+each worker of torchrun has a group of its own.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ from gossipd.system.signals import ignore_scheduler_warning
 from gossipd.system.status_line import RELEASE, is_capable
 
 
-class Guard:
-    """The launcher's handle for telling the guard which processes to kill."""
+class Watchdog:
+    """The launcher's handle for telling the watchdog which processes to kill."""
 
     def __init__(self, pipe: IO[bytes]) -> None:
         self._pipe = pipe
@@ -46,15 +46,15 @@ class Guard:
         self._send({"dismiss": True})
 
     def _send(self, message: dict[str, object]) -> None:
-        with contextlib.suppress(OSError):  # a scheduler's signal killed the starting guard
+        with contextlib.suppress(OSError):  # a scheduler's signal killed the starting watchdog
             self._pipe.write(f"{json.dumps(message)}\n".encode())
 
 
 @contextlib.contextmanager
-def open_guard() -> Iterator[Guard]:
-    """Start the guard, and end it with the block. Raises OSError."""
+def open_watchdog() -> Iterator[Watchdog]:
+    """Start the watchdog, and end it with the block. Raises OSError."""
     process = processes.start(
-        module_command("cli.launcher.guard"),
+        module_command("cli.launcher.watchdog"),
         processes.Kind.APART,
         stdin=subprocess.PIPE,
         stdout=sys.stderr if is_capable(sys.stderr) else subprocess.DEVNULL,
@@ -63,12 +63,12 @@ def open_guard() -> Iterator[Guard]:
     )
     assert process.stdin is not None
     with process:
-        yield Guard(process.stdin)
-        process.kill()  # skipped after an error, so that the guard ends remaining scripts
+        yield Watchdog(process.stdin)
+        process.kill()  # skipped after an error, so that the watchdog ends remaining scripts
 
 
 def main() -> None:
-    """Run the guard: read the launcher's messages until the pipe closes, and then clean up."""
+    """Run the watchdog: read the launcher's messages until the pipe closes, and then clean up."""
     processes.leave_stopping_to_parent()
     ignore_scheduler_warning()
     pids = []

@@ -1,6 +1,6 @@
 """Runs `gossipd check-system`, which tests whether this machine does what gossipd relies on.
 
-Each function in TRIALS checks one service of `gossipd.system`, such as file locks or private
+Each function in CHECKS checks one service of `gossipd.system`, such as file locks or private
 folders, and raises an exception if that fails. The last one trains with two real daemons.
 
 Rules kept here:
@@ -43,7 +43,7 @@ training = {rounds = 3, min_peers = 2}
 """
 
 
-class TrialFailed(Exception):
+class CheckFailed(Exception):
     """The system has not done what gossipd relies on."""
 
 
@@ -66,7 +66,7 @@ def check_system(parent: Path | None) -> int:
     interrupt_on_sigterm()
     try:
         _describe_machine()
-        passed = [_passes(name, trial, folder) for name, trial in TRIALS.items()]
+        passed = [_passes(name, check, folder) for name, check in CHECKS.items()]
     except KeyboardInterrupt:
         return 130
     finally:
@@ -86,14 +86,14 @@ def _describe_machine() -> None:
     print(", ".join(f"{name} {version}" for name, version in versions.items()), flush=True)
 
 
-def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
+def _passes(name: str, check: Callable[[Path], None], folder: Path) -> bool:
     """Run one check and print its result. Returns whether it has passed."""
     began = time.monotonic()
     try:
-        trial(folder)
+        check(folder)
     except Exception as error:  # the report exists to show unforeseen errors too
         reason = str(error)
-        if not isinstance(error, TrialFailed):
+        if not isinstance(error, CheckFailed):
             reason = f"{type(error).__name__}: {reason}"
         # Hide the user's home folder. An error may quote it as `repr` does, with doubled
         # backslashes.
@@ -108,7 +108,7 @@ def _passes(name: str, trial: Callable[[Path], None], folder: Path) -> bool:
 def _local_drive(folder: Path) -> None:
     """Test that the folder is not on a network drive."""
     if folders.is_on_network_drive(folder):
-        raise TrialFailed("this is a network drive; keep the data directory on a local one")
+        raise CheckFailed("this is a network drive; keep the data directory on a local one")
 
 
 def _private_folder(folder: Path) -> None:
@@ -117,7 +117,7 @@ def _private_folder(folder: Path) -> None:
     private.make_private_folder(key.parent)
     files.write_whole(key, TEXT, private=True)
     if not (private.is_private(key.parent) and private.is_private(key)):
-        raise TrialFailed("other users could read it; keep the data directory on another drive")
+        raise CheckFailed("other users could read it; keep the data directory on another drive")
 
 
 def _whole_write(folder: Path) -> None:
@@ -126,7 +126,7 @@ def _whole_write(folder: Path) -> None:
     files.write_whole(file, b"earlier")
     files.write_whole(file, TEXT)
     if file.read_bytes() != TEXT:
-        raise TrialFailed("a file does not have the bytes that were written last")
+        raise CheckFailed("a file does not have the bytes that were written last")
     files.remove(file)
 
 
@@ -135,7 +135,7 @@ def _lock(folder: Path) -> None:
     with (folder / "lock").open("a+b") as first, (folder / "lock").open("a+b") as second:
         try:
             with locked(first.fileno()), locked(second.fileno(), wait=False):
-                raise TrialFailed("it was given twice, so two daemons could share a directory")
+                raise CheckFailed("it was given twice, so two daemons could share a directory")
         except BlockingIOError:
             with locked(second.fileno(), wait=False):  # now it must be free
                 pass
@@ -153,9 +153,9 @@ def _local_connection(folder: Path) -> None:
         with listener.accept() as server:
             server.settimeout(WAIT_S)
             if server.recv(1) != b"?":
-                raise TrialFailed("what was sent has not arrived")
+                raise CheckFailed("what was sent has not arrived")
         if not private.is_private(address):
-            raise TrialFailed("other users could use it")
+            raise CheckFailed("other users could use it")
 
 
 def _two_daemons(folder: Path) -> None:
@@ -163,7 +163,7 @@ def _two_daemons(folder: Path) -> None:
     daemon must notice. Finally, start it again on the same port.
     """
     if lacks_torch():
-        raise TrialFailed(NO_TORCH)
+        raise CheckFailed(NO_TORCH)
     # The daemons must not ask the router to open a port.
     settings = folder / "gossipd.toml"
     settings.write_bytes(b"overlay.map_port = false\n")
@@ -175,7 +175,7 @@ def _two_daemons(folder: Path) -> None:
         first.call("job.submit", toml=JOB)
         wait_until(lambda: _has_finished(first) and _has_finished(second), TRAINING_S, "training")
         if not any(row["mixed"] for row in second.call("metrics.get")["history"]):
-            raise TrialFailed("they have trained, but exchanged no model")
+            raise CheckFailed("they have trained, but exchanged no model")
         learner = second.call("train.status")["learner_pid"]
         second.kill()
         wait_until(lambda: bool(first.events("member.dead")), WAIT_S, "a crash is noticed")
@@ -191,14 +191,14 @@ def _two_daemons(folder: Path) -> None:
 
 
 def _has_finished(peer: LocalPeer) -> bool:
-    """Return whether a daemon has finished the job. Raises TrialFailed if the job has failed."""
+    """Return whether a daemon has finished the job. Raises CheckFailed if the job has failed."""
     status = peer.call("train.status")
     if status["state"] == State.FAILED:
-        raise TrialFailed(status["reason"])
+        raise CheckFailed(status["reason"])
     return is_finished(status)
 
 
-TRIALS = {
+CHECKS = {
     "a local drive": _local_drive,
     "a private folder": _private_folder,
     "a file is replaced whole": _whole_write,
