@@ -43,7 +43,7 @@ from gossipd.inputs.preparation import NEWEST, WHOLE
 from gossipd_study.drafts.drafted_job import draft_job
 from gossipd_study.results.prediction import answered
 from learner.data.disk.folders import Look
-from learner.data.features.frozen import mark_of
+from learner.data.features.frozen import pixel_hash_of
 from learner.job.columns import OwnTable
 
 BOUNDS, MAX_MB = {"job": 2.5, "predict": 1.0, "photo": 0.33}, 500
@@ -192,7 +192,7 @@ def photo(file: Path, preparation: int) -> float:
     """The seconds for one picture."""
     began = time.process_time()
     picture = Look(0, preparation=preparation).seen(file)
-    mark_of(picture)
+    pixel_hash_of(picture)
     picture.convert("RGB").resize((224, 224), Image.Resampling.BICUBIC)
     return time.process_time() - began
 

@@ -133,7 +133,9 @@ class Catalogue:
             store, config.data_dir, self.jobs, on_token_revoked=application.on_token_revoked
         )
         timeline = Timeline(
-            self.snapshots.mark, self.snapshots.on_unknown_word, self.snapshots.on_unknown_notice
+            self.snapshots.mark,
+            self.snapshots.on_unknown_signature,
+            self.snapshots.on_unknown_notice,
         )
         # This peer's state in the first job.
         self._local = LocalPeer(overlay, store, events, self.sent, ReservedSteps(), timeline)

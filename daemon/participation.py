@@ -12,7 +12,7 @@ import logging
 import trio
 
 from daemon.identity.joining import seeds
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
@@ -89,7 +89,7 @@ async def _post(node: Node, job: Job) -> None:
     """Post a job from the command line; if the disk is full, retry later."""
     try:
         await node.catalogue.first.submit(job)
-    except (NotAnAuthor, JobRejected) as error:
+    except (MayNotSubmit, JobRejected) as error:
         node.report("job.ignored", {"reason": str(error)})
     except StoreFailed as error:
         log.debug("the job is not posted yet: %s", error)  # `Store.tell` reports the failure, once

@@ -112,14 +112,14 @@ class Snapshots:
         return True
 
     def on_unknown_notice(self, notice: Notice) -> None:
-        """Call `on_unknown_word` for a notice, unless any job knows that notice.
+        """Call `on_unknown_signature` for a notice, unless any job knows that notice.
 
         A Byzantine member could return it in another job, without the signature that names its own.
         """
         if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
-            self.on_unknown_word(notice.proof.at)
+            self.on_unknown_signature(notice.proof.at)
 
-    def on_unknown_word(self, signed_at: int) -> None:
+    def on_unknown_signature(self, signed_at: int) -> None:
         """Treat this peer as restored, unless the word (signed at the Unix time `signed_at`) is
         older than the last restore.
         """

@@ -9,7 +9,7 @@ from daemon.control.auditing import note_run
 from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, RpcError, job_invalid, refused
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.notice_forms import REMOVE
 from daemon.job.state.run_table import is_in_table
@@ -46,7 +46,7 @@ async def add(
     terms = Terms(joined=True, data=data, script=script, priority=priority)
     try:
         added = await node.catalogue.add(parsed, terms)
-    except (NotAnAuthor, JobRejected) as error:
+    except (MayNotSubmit, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
@@ -98,7 +98,7 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
         raise refused(FIRST)
     try:
         job.orders.give(REMOVE)
-    except NotAnAuthor:
+    except MayNotSubmit:
         raise refused(NO_ORDERS) from None
     return _membership(job)
 

@@ -10,7 +10,7 @@ from daemon.control.declaring import Audit, method
 from daemon.control.errors import Code, refused
 from daemon.deputies import appoint
 from daemon.identity.renewal import NotRenewed, rotate
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.node import Node
 from daemon.storage.store import StoreFailed
@@ -120,7 +120,7 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
         return {"submitted": (await first.submit_again(first.posted)).run}
-    except (NotAnAuthor, JobRejected, StoreFailed) as error:
+    except (MayNotSubmit, JobRejected, StoreFailed) as error:
         return {"submitted": "", "warning": JOBLESS.format(error=error)}
 
 

@@ -15,7 +15,7 @@ from typing import Annotated
 import msgspec
 
 from daemon.averaging.request import AverageFailed
-from learner.protocol.means import ITEM_BYTES, Runs
+from learner.protocol.means import ITEM_BYTES, DtypeCounts
 
 LENGTH_BYTES = 8  # a file begins with the length of its header, in this many bytes
 MAX_HEADER_BYTES = 1 << 22  # enough for about 30,000 tensors
@@ -68,7 +68,7 @@ class Layout:
             counts[entry.dtype] += math.prod(entry.shape)
         if not self.size_bytes:
             raise AverageFailed("invalid", "the tensors are empty", "give at least one number")
-        self.dtype_counts: Runs = tuple(counts.items())  # the number of values, by dtype
+        self.dtype_counts: DtypeCounts = tuple(counts.items())  # the number of values, by dtype
         # Where each tensor of the caller's file goes in the buffer.
         self.places_in_file_order = [
             slice(*self.entries[name].data_offsets) for name in entries_in_file

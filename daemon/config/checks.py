@@ -18,7 +18,7 @@ from learner.job.byzantine.attacks import parse_attack
 from learner.job.columns import check_own
 from learner.job.data_sources import DOWNLOADS, check_source, source_of
 from learner.job.proposal import (
-    ALL_PARTS,
+    ALL_KEYS,
     SEEN,
 )
 from learner.job.references import is_code_reference
@@ -80,13 +80,13 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
 
 def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
     """Check `data.matchings`, which has a matching for each job. A matching is a dict of tables,
-    whose names must be in ALL_PARTS.
+    whose names must be in ALL_KEYS.
     """
     problems = []
     for job, matching in data.matchings.items():
         key = f"data.matchings.{job}"
         if isinstance(matching, dict) and all(
-            part in ALL_PARTS and isinstance(table, dict) for part, table in matching.items()
+            part in ALL_KEYS and isinstance(table, dict) for part, table in matching.items()
         ):
             # Check it like the same tables of [data], and report each problem under the matching's
             # key.
@@ -94,9 +94,7 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
                 problems.append(replace(problem, key=key + problem.key.removeprefix("data")))
             problems += _check_texts(matching, key, source)
         else:
-            problems.append(
-                Problem(source, key, f"can only have the tables {', '.join(ALL_PARTS)}")
-            )
+            problems.append(Problem(source, key, f"can only have the tables {', '.join(ALL_KEYS)}"))
     return problems
 
 

@@ -29,7 +29,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from daemon.identity.credentials import Credentials
 from daemon.identity.relays import relay_addresses
 from daemon.identity.renewal import issuers
-from daemon.storage.store import Invitation, Store
+from daemon.storage.store import Store, StoredTicket
 from gossipd.messages import ASK_OPERATOR, Message, Remedy
 from overlay.enrolment.dialling import PASS_ON_S
 from overlay.enrolment.messages import AWAY, Apply, Ask, Denied, Unreachable
@@ -127,7 +127,7 @@ class Registrar:
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
         # Only the secret's hash is stored. The secret itself is only in the returned ticket.
-        invitation = Invitation(_hash(secret), role, uses, expires_at)
+        invitation = StoredTicket(_hash(secret), role, uses, expires_at)
         # Store the site first, so that a site's ticket never exists without its site.
         if site and self._sites is not None:
             await self._sites.bind(invitation.hash, site, expires_at)
@@ -141,13 +141,13 @@ class Registrar:
         )
         return write_ticket(ticket), ticket
 
-    async def tickets(self) -> list[tuple[Invitation, list[str]]]:
+    async def tickets(self) -> list[tuple[StoredTicket, list[str]]]:
         """Return the tickets that can still be used, each with the ids of the peers that used
         it."""
         invitations = await self._store.in_thread(self._store.invitations, time.time())
         return [(ticket, used) for ticket, used in invitations if len(used) < ticket.uses]
 
-    def site_of(self, invitation: Invitation) -> str:
+    def site_of(self, invitation: StoredTicket) -> str:
         """The site for which a ticket is, or ''."""
         return "" if self._sites is None else self._sites.site_of(invitation.hash)
 
@@ -196,7 +196,7 @@ class Registrar:
         if self._sites is not None:
             self._sites.on_changed()
 
-    def _valid_invitation(self, secret: bytes) -> Invitation:
+    def _valid_invitation(self, secret: bytes) -> StoredTicket:
         """Return the invitation with this secret. It may have been used up. Raises Denied."""
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer (any more): ask for another ticket")

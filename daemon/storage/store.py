@@ -139,7 +139,7 @@ class PrivateSteps:
 
 
 @dataclass(frozen=True, slots=True)
-class Invitation:
+class StoredTicket:
     """A ticket that this peer has made."""
 
     hash: str  # of its secret
@@ -271,7 +271,7 @@ class Store:
             ("DELETE FROM meta WHERE key GLOB ?", [(_former_key("*"),)]),
         )
 
-    def add_invitation(self, invitation: Invitation) -> None:
+    def add_invitation(self, invitation: StoredTicket) -> None:
         """Store a ticket; beyond MAX_INVITATIONS the oldest one is deleted."""
         row = (invitation.hash, invitation.role, invitation.uses, invitation.expires_at)
         newest = "SELECT max(rowid) FROM invitations"
@@ -282,18 +282,18 @@ class Store:
             (f"DELETE FROM invitations WHERE hash IN ({old})", [(MAX_INVITATIONS,)]),
         )
 
-    def invitation(self, hashed: str) -> Invitation | None:
+    def invitation(self, hashed: str) -> StoredTicket | None:
         """The ticket with this hash of its secret."""
         query = "SELECT hash, role, uses, expires_at FROM invitations WHERE hash = ?"
         rows = self._db.read(query, (hashed,))
-        return Invitation(*rows[0]) if rows else None
+        return StoredTicket(*rows[0]) if rows else None
 
-    def invitations(self, after: float) -> list[tuple[Invitation, list[str]]]:
+    def invitations(self, after: float) -> list[tuple[StoredTicket, list[str]]]:
         """The tickets that expire after this Unix time, and the ids of the peers that used them."""
         query = "SELECT hash, role, uses, expires_at FROM invitations WHERE expires_at > ?"
         used = "SELECT peer_id FROM redeemed WHERE hash = ?"
         return [
-            (Invitation(*row), [peer for (peer,) in self._db.read(used, (row[0],))])
+            (StoredTicket(*row), [peer for (peer,) in self._db.read(used, (row[0],))])
             for row in self._db.read(query, (after,))
         ]
 

@@ -18,8 +18,8 @@ from gossipd.printable import printable
 from gossipd.system import shell
 from learner.job.own_words import in_prose, word_pairs, words_from
 from learner.job.proposal import (
-    ALL_PARTS,
-    PARTS,
+    ALL_KEYS,
+    COLUMN_KEYS,
     SEEN,
     Matching,
     changed_columns,
@@ -36,7 +36,7 @@ def corrected(
     stored: Matching, columns: Mapping[str, Any], matches: Sequence[str], factors: Sequence[str]
 ) -> Matching:
     """The stored matching with the flags --match and --factor. Raises SchemaError."""
-    corrections: Matching = {part: {} for part in PARTS}
+    corrections: Matching = {part: {} for part in COLUMN_KEYS}
     lists = {column["listed_in"] for column in columns.values() if column.get("listed_in")}
     columns = {**{name: {} for name in lists}, **columns}
     for text in matches:
@@ -66,7 +66,7 @@ def corrected(
         n for n, here in corrections["names"].items() if here != stored.get("names", {}).get(n, n)
     }
     kept = without(without(stored, moved), changed_columns(corrections), SEEN)
-    return merged(kept, corrections, parts=ALL_PARTS)
+    return merged(kept, corrections, parts=ALL_KEYS)
 
 
 def _column_in(text: str, columns: Mapping[str, Any], flag: str) -> tuple[str, str]:
@@ -94,7 +94,7 @@ def with_reading(matching: Matching, flags: Mapping[str, Any]) -> Matching:
         missing[name] = list(dict.fromkeys([*missing.get(name, ()), *codes]))
     notation = {key: flags[key] for key in ("decimal", "dates") if key in flags}
     reading = {"missing": missing, "notation": notation}
-    return merged(matching, {**flags, "values": {}}, reading, parts=ALL_PARTS)
+    return merged(matching, {**flags, "values": {}}, reading, parts=ALL_KEYS)
 
 
 def with_recodings(
@@ -110,7 +110,7 @@ def with_recodings(
         if name is None:
             raise _wrong("--recode", f"the job has no column {typed!r}", suggestion(typed, columns))
         values[name] = words_from([*word_pairs(values.get(name, {})), (meaning, cell)])
-    return merged(matching, {"values": values}, parts=ALL_PARTS)
+    return merged(matching, {"values": values}, parts=ALL_KEYS)
 
 
 def confirmation(matching: Matching, name: str) -> str:

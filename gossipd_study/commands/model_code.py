@@ -24,7 +24,7 @@ from daemon.config.loading import load_config
 from gossipd.client import REFUSED, USAGE, ControlError
 from gossipd.inputs.limits import MAX_MODEL_HEADER_BYTES
 from learner.job.brought_code import check_code, code_hash, is_brought
-from learner.job.data_sources import file_and_part
+from learner.job.data_sources import file_and_selector
 from learner.metadata.checkpoint_metadata import read_metadata
 from learner.sandbox.confinement import Reach, not_prevented, readable_places, unconfined_refusal
 
@@ -104,7 +104,7 @@ def _reach(arguments: Arguments, base: str) -> Reach:
     config = load_config(arguments.config, flags=flags, environ=os.environ)
     if refusal := unconfined_refusal(config.learner.code, config.file):
         raise ControlError(REFUSED, refusal.prefixed("the model file contains code, and "))
-    records = Path(file_and_part(arguments.records)[0])
+    records = Path(file_and_selector(arguments.records)[0])
     named = [arguments.file, records, *map(Path, filter(None, (base, *config.learner.code_reads)))]
     read = tuple(str(path.expanduser().absolute()) for path in named)
     return Reach(read=read, secrets=config.secrets)

@@ -23,8 +23,8 @@ from gossipd_study.commands.matching import (
 )
 from gossipd_study.questions import CheckData, ProposeMatching
 from learner.job.proposal import (
-    ALL_PARTS,
-    PARTS,
+    ALL_KEYS,
+    COLUMN_KEYS,
     SEEN,
     Matching,
     confirmed,
@@ -39,7 +39,7 @@ from learner.job.settings import Job
 def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Start) -> int:
     """Check a table with the proposed matching, and offer to store that. Returns the exit code."""
     configured = start.config.own_table(job.name)
-    stored = merged(configured["matching"], parts=ALL_PARTS)
+    stored = merged(configured["matching"], parts=ALL_KEYS)
     if not stored and (others := ", ".join(start.config.data.matchings.keys() - {job.name})):
         print(printable(f"your matching for {others} does not hold for the job {job.name}"))
     # Here --recode adds to the matching, so that it does not hide what is proposed.
@@ -61,7 +61,7 @@ def check_table(arguments: argparse.Namespace, source: str, job: Job, start: Sta
             printable(f"your matching for {job.name} is for another table; a new one replaces it")
         )
 
-    matching = merged(matching_of(proposal), check.with_flags(kept), parts=ALL_PARTS)
+    matching = merged(matching_of(proposal), check.with_flags(kept), parts=ALL_KEYS)
     if arguments.recode:
         matching = with_recodings(matching, [*job.data.columns, *proposal.spare], arguments.recode)
         proposal = check.without_settled_spellings(proposal, matching)
@@ -128,7 +128,7 @@ class _TableCheck:
         supported = merged(matching_of(proposal), self.with_flags(certain))
         guessed = []
         for name in names:
-            entries = {part: matching.get(part, {}).get(name) for part in PARTS}
+            entries = {part: matching.get(part, {}).get(name) for part in COLUMN_KEYS}
             if any(e and e != supported.get(part, {}).get(name) for part, e in entries.items()):
                 guessed.append(name)
         return guessed

@@ -53,7 +53,7 @@ from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table
 from learner.data.tables.label_lists import labels_of
 from learner.data.tables.losses import ONLY_IN_DROPPED_ROWS, column_flag
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.own_codes import as_meant, by_column, in_jobs_words, unknown_columns
 from learner.data.tables.qualifier_doubts import unit_columns
 from learner.data.tables.qualifiers import named_measurements
@@ -307,7 +307,7 @@ def _leave_out_pictures(drafts: dict[str, Draft], why: Message) -> None:
             drafts[name] = left_out(why, drafted.heading, fallback_kind="category")
 
 
-def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> Fit:
+def _try_on_table(table: Table, drafts: dict[str, Draft], own: OwnTable) -> MatchedTable:
     """Read the table as training will, and leave the unusable inputs out of `drafts`.
 
     Raises Unclear if an outcome is unusable."""
@@ -353,7 +353,7 @@ def _why_outcome_fails(problem: Problem) -> Message:
     )
 
 
-def _has_input(drafts: Mapping[str, Draft], fitted: Fit, rows: int) -> bool:
+def _has_input(drafts: Mapping[str, Draft], fitted: MatchedTable, rows: int) -> bool:
     """Return whether the model reads a column that is not empty."""
     return any(
         drafted.is_input and fitted.missing.get(name) != rows for name, drafted in drafts.items()
@@ -394,7 +394,7 @@ def _why_no_input(drafts: Mapping[str, Draft]) -> Message:
     )
 
 
-def _explained_losses(fitted: Fit, drafts: Mapping[str, Draft]) -> Account:
+def _explained_losses(fitted: MatchedTable, drafts: Mapping[str, Draft]) -> Account:
     """Return the losses that `fit` found, with the reasons for unused and retyped columns."""
     # These columns are "left out" but not lost: the time to an event is computed from them.
     parts_of_time = set()

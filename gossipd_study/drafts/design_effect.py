@@ -13,13 +13,13 @@ import statistics
 import numpy
 
 from learner.data.tables.files.cells import Numbers, Places
-from learner.data.tables.matching import Fit
+from learner.data.tables.matching import MatchedTable
 
 # The penalty also shrinks inputs that vary within a group, and no larger factor was measured.
 MAX_DESIGN_EFFECT = 4
 
 
-def design_effect(fitted: Fit, *, least: int) -> int:
+def design_effect(fitted: MatchedTable, *, least: int) -> int:
     """Estimate the design effect of a table, whose columns `fitted.values` has as numbers.
 
     All members can work it out from the job's penalty. To reveal little of the records, it is

@@ -107,8 +107,8 @@ def _add_losses(
     account: Account, survey: brightness.Survey, file_windows: Sequence[Window], job_window: Window
 ) -> None:
     """Add the shades that the model does not see: too bright, too dark, or outside a CT window."""
-    if survey.clipped_share:
-        pixels = f"about {100 * survey.clipped_share:.2g} % of the pixels"
+    if survey.clipped_fraction:
+        pixels = f"about {100 * survey.clipped_fraction:.2g} % of the pixels"
         reason = Message(
             f"{pixels} are above data.image_white, and all white",
             page=f"{pixels} are brighter than the study's white, and all white",

@@ -17,7 +17,7 @@ from gossipd.system import shell
 from gossipd_study.drafts.codebook import listed_values
 from learner.data.tables.converting import Note
 from learner.data.tables.files.cells import Numbers
-from learner.data.tables.matching import Fit
+from learner.data.tables.matching import MatchedTable
 from learner.job.columns import Column
 
 # Differences of shares. A job's shares are rounded to tenths, and sites differ, so up to NEAR_SHARE
@@ -50,7 +50,7 @@ def job_shares(column: Column) -> dict[str, float]:
     return {values[0]: 1 - second_share, values[1]: second_share}
 
 
-def far_shares(fitted: Fit) -> Iterator[Note]:
+def far_shares(fitted: MatchedTable) -> Iterator[Note]:
     """Yield a note for each column with a value far more or less frequent than in the job."""
     refused = {problem.column for problem in fitted.problems}
     for name, numbers in fitted.values.items():

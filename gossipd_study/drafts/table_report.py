@@ -32,7 +32,7 @@ from learner.data.tables.files.cells import Numbers, number_text
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import as_codes
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.own_codes import as_meant, by_column, unknown_columns, with_job_names
 from learner.data.tables.samples import Samples, samples
 from learner.data.tables.suspicions import code_question
@@ -185,7 +185,7 @@ def _codes_by_name(table: Table, columns: Mapping[str, Column], own: OwnTable) -
     return {names[heading]: rows_by_code for heading, rows_by_code in codes.items()}
 
 
-def _ask_about_codes(fitted: Fit, codes: Codes) -> None:
+def _ask_about_codes(fitted: MatchedTable, codes: Codes) -> None:
     """Replace the notes on single columns' codes by the questions about the whole table."""
     single, shared = single_and_shared(codes)
     fitted.notes = [

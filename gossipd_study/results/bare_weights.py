@@ -83,7 +83,7 @@ def _take_records(model: BareModel, records: str, own: OwnTable) -> list[str]:
         model.take_shape(_shape_in(path, model.preparation))
     else:
         predicted = {plain(name) for name in facts.setdefault("predicts", [])}
-        table = opened(records, own, preparation=model.preparation, in_parts=True)
+        table = opened(records, own, preparation=model.preparation, in_chunks=True)
         names = [plain(name) for name in table.columns if name not in table.durations]
         facts["inputs"] = [name for name in names if name not in predicted]
         model.take_shape((len(facts["inputs"]),))

@@ -27,7 +27,7 @@ from learner.data.messages import chained
 from learner.data.tables.source import opened
 from learner.errors import LearnerError
 from learner.job.columns import OwnTable
-from learner.job.data_sources import parquet_parts
+from learner.job.data_sources import parquet_files
 
 PORTION = 64  # records that are answered at a time
 
@@ -51,13 +51,13 @@ def portions(
         raise LearnerError(
             "data", Message("the model does not read tables", f"give {wanted_records(model)}")
         )
-    table = opened(records, own, preparation=model.preparation, in_parts=True)
+    table = opened(records, own, preparation=model.preparation, in_chunks=True)
     return table_portions(model, table, records, own, keep, notes)
 
 
 def are_pictures(path: Path) -> bool:
     """Whether new records are a picture, or a folder that is no table."""
-    return not parquet_parts(path) if path.is_dir() else is_picture(path)
+    return not parquet_files(path) if path.is_dir() else is_picture(path)
 
 
 def _pictures(model: Model, path: Path, own: OwnTable, notes: list[Message]) -> Generator[Portion]:

@@ -32,11 +32,11 @@ from learner.data.tables.converting import Note, Problem
 from learner.data.tables.encoding import as_rule, unusual
 from learner.data.tables.events import happened, time_and_event
 from learner.data.tables.files.cells import Mask, Places, of_texts
-from learner.data.tables.files.notation import LossNote
+from learner.data.tables.files.notation import LeftOutNote
 from learner.data.tables.files.reading import Table, missing
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.samples import inputs, records_of
-from learner.data.tables.source import parts_of
+from learner.data.tables.source import chunks_of
 from learner.data.tables.suspicions import MIN_COMPARED_ROWS
 from learner.errors import LearnerError
 from learner.job import columns as meaning
@@ -70,16 +70,18 @@ def table_portions(
     for name in keep:
         if name not in table.columns:
             why = (
-                note for note in table.notes if isinstance(note, LossNote) and note.column == name
+                note
+                for note in table.notes
+                if isinstance(note, LeftOutNote) and note.column == name
             )
             hint = next(why, "") or suggestion(name, table.columns)
             raise LearnerError(
                 "data", Message(f"{source} has no column {name!r} ({hint})", field="keep")
             )
     reader = _TableReader(model, source, own, keep, identify=identify)
-    if table.parts is not None:
+    if table.chunks is not None:
         reader.judge(table)
-    for part in parts_of(table, source, own):
+    for part in chunks_of(table, source, own):
         yield from reader.portions(part)
         part.columns.clear()  # before the next part takes its memory
     notes += reader.notes.messages(reader.columns)
@@ -142,7 +144,7 @@ class _TableReader:
                 None if self._records is None else self._records.only(chosen),
             )
 
-    def _by_columns(self, table: Table) -> tuple[Fit, Mask, list[Any]]:
+    def _by_columns(self, table: Table) -> tuple[MatchedTable, Mask, list[Any]]:
         """The values of the columns, which rows are usable, and the right answers of all rows."""
         count = len(table)
         columns = self.columns
@@ -178,7 +180,7 @@ class _TableReader:
         notes.add_empty(empty)
         return fitted, usable, right
 
-    def _by_base(self, fitted: Fit, usable: Mask) -> Any:
+    def _by_base(self, fitted: MatchedTable, usable: Mask) -> Any:
         """Encode all usable rows at once, so that equal cells cost once; None without a base.
 
         It takes rows with a damaged picture out of `usable`."""
@@ -222,7 +224,7 @@ def _for_new_records(note: Note) -> Note:
     return replace(note, message=Message(message.text, *remedies, page=message.page))
 
 
-def _inputs(fitted: Fit, rows: Places) -> Any:
+def _inputs(fitted: MatchedTable, rows: Places) -> Any:
     """Return the inputs of some rows, float32 [n, inputs]."""
     values = {name: column[rows] for name, column in fitted.values.items()}
     texts = {name: of_texts([*cells.only(rows)]) for name, cells in fitted.texts.items()}
@@ -230,7 +232,7 @@ def _inputs(fitted: Fit, rows: Places) -> Any:
 
 
 def _table_pictures(
-    model: ModelWithBase, fitted: Fit, notes: list[Message]
+    model: ModelWithBase, fitted: MatchedTable, notes: list[Message]
 ) -> tuple[CellEncoding, Mask]:
     """The features of a table's pictures, and the rows with one that cannot be read."""
     columns = [fitted.texts[name] for name in picture_inputs.columns_of(fitted)]
@@ -258,7 +260,7 @@ class _Texts:
             yield from self._model.encoded(texts[start : start + TEXTS_AT_ONCE]).numpy()
 
 
-def _sorted_out(fitted: Fit, count: int) -> tuple[list[Problem], list[Note]]:
+def _sorted_out(fitted: MatchedTable, count: int) -> tuple[list[Problem], list[Note]]:
     """The problems for which no record can be answered, and what to say of the others."""
     fatal = []
     odd = []
@@ -279,7 +281,7 @@ def _sorted_out(fitted: Fit, count: int) -> tuple[list[Problem], list[Note]]:
     return fatal, odd
 
 
-def _right(fitted: Fit, count: int) -> list[Any]:
+def _right(fitted: MatchedTable, count: int) -> list[Any]:
     """For each row the right answer, None if it is not there."""
     targets = {name: column for name, column in fitted.columns.items() if column.predict}
     if not targets.keys() <= fitted.values.keys():

@@ -17,7 +17,7 @@ from gossipd.messages import Message
 from learner.data.tables.converting import Note
 from learner.data.tables.encoding import as_rule
 from learner.data.tables.files.cells import Mask, Places
-from learner.data.tables.files.notation import SHOWN_LINES, LossNote, in_lines, named
+from learner.data.tables.files.notation import SHOWN_LINES, LeftOutNote, in_lines, named
 from learner.job.columns import Column
 
 MAX_EMPTY = 5  # columns whose empty cells are named with their lines
@@ -60,7 +60,7 @@ class RowNotes:
         self.of_base = []
         self.of_table = []
         for text in notes:
-            is_about_rows = isinstance(text, LossNote) and not text.column
+            is_about_rows = isinstance(text, LeftOutNote) and not text.column
             self.of_table.append(Note("", Message(text), names_lines=is_about_rows))
         where = f"lines {lines[0]} to {lines[-1]}: " if len(lines) else ""
         self._parts.append((where, self.of_table, self.of_base))

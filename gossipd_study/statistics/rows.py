@@ -20,7 +20,7 @@ from gossipd_study.statistics.computation import Integers
 from gossipd_study.statistics.fixed_point import Floats
 from learner.data.tables import events
 from learner.data.tables.files.cells import number_text
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.job.analysis import Analysis
 from learner.job.columns import Column, OwnTable
@@ -156,7 +156,7 @@ def read_rows(job: Job, path: str, own: OwnTable) -> Rows:
     return rows.only(~lacks_outcome)
 
 
-def _read_variable(matched: Fit, name: str) -> Variable:
+def _read_variable(matched: MatchedTable, name: str) -> Variable:
     """Convert one column. A category's levels are the job's values, then this site's others."""
     column = matched.columns[name]
     values = matched.values[name]
@@ -190,7 +190,7 @@ def _numbers_as_arms(variable: Variable) -> Variable:
     return replace(variable, values=indices, levels=tuple(f"{number:.15g}" for number in numbers))
 
 
-def _read_outcome(matched: Fit, name: str, event: str) -> Variable:
+def _read_outcome(matched: MatchedTable, name: str, event: str) -> Variable:
     """Convert the outcome's column. If it has two levels, make the event the second."""
     column = matched.columns[name]
     if column.events:  # a time to an event: these values of the column mean the event
@@ -202,7 +202,7 @@ def _read_outcome(matched: Fit, name: str, event: str) -> Variable:
     return outcome
 
 
-def _patient_numbers(matched: Fit) -> Integers | None:
+def _patient_numbers(matched: MatchedTable) -> Integers | None:
     """Number the patients by the table's id column; return None if no id occurs twice."""
     if matched.group is None:
         return None

@@ -11,7 +11,7 @@ from gossipd.inputs.columns import UNSEEN, matched
 from learner.data.held_out.digests import Numbers
 from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.reading import Table
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.own_codes import as_meant
 from learner.data.tables.source import does_not_fit, opened
 from learner.job import columns as job_columns
@@ -25,7 +25,7 @@ class SiteTable:
 
     written: Table
     cells: Mapping[str, Cells]  # without the owner's codes for missing values
-    fitted: Fit
+    fitted: MatchedTable
     own: OwnTable
     headings: Mapping[str, str]  # of each column from which the job takes a value, by its name
     patients: Numbers  # the number of each row's patient
@@ -54,7 +54,7 @@ def _used_headings(
     return {name: own_headings[name] for name in sorted(used) if own_headings.get(name) in headings}
 
 
-def _patient_numbers(fitted: Fit, row_count: int) -> Numbers:
+def _patient_numbers(fitted: MatchedTable, row_count: int) -> Numbers:
     """Number the patients by the table's ids. A row without an id is a patient of its own."""
     numbers = np.arange(row_count)
     if fitted.group is not None:

@@ -26,7 +26,7 @@ from gossipd.inputs.columns import NUMBER, SCALED, UNSEEN, folded
 from gossipd.tasks import TASKS, Task
 from learner.job import name_patterns
 from learner.job.own_words import OwnWords, word_pairs
-from learner.job.proposal import CLASS_FOLDERS, PARTS, merged
+from learner.job.proposal import CLASS_FOLDERS, COLUMN_KEYS, merged
 from learner.schema import MAX_PROBLEMS, Problem, SchemaError, declared, parse, setting
 
 KINDS = ("number", "date", "yes/no", "category", "text", "picture", "group", "left out")
@@ -204,8 +204,8 @@ class OwnTable:
         with the job's `matching`. A matching that is meant for another table is ignored.
         """
         matching = self.matching if self.has_matching_for(headings) else {}
-        # PARTS names the settings that a matching has too, such as `names` and `values`.
-        general = {part: getattr(self, part) for part in (*PARTS, "date_numbers")}
+        # COLUMN_KEYS names the settings that a matching has too, such as `names` and `values`.
+        general = {part: getattr(self, part) for part in (*COLUMN_KEYS, "date_numbers")}
         settings: dict[str, Any] = merged(general, matching, parts=general)
         # For missing values, the matching's codes are added to the general codes.
         settings["missing"] = dict(self.missing)

@@ -38,7 +38,7 @@ TABLES = {
 PACKED = {".zip", ".gz", ".bz2", ".xz", ".zst", ".lz4"}  # extensions of compressed files
 # A large table can be a folder of Parquet files. Files whose names end like this may
 # be in that folder too, and are ignored: notes, and files that gossipd or the system writes.
-BESIDE_PARTS = (
+BESIDE_PARQUET = (
     "readme",
     ".md",
     ".txt",
@@ -68,22 +68,22 @@ def source_of(text: str) -> str:
     # The text is a complete source already, or is empty.
     if is_source_name(text) or kind in PATHS or is_code_reference(text) or not text:
         return text
-    path = Path(file_and_part(text)[0]).expanduser()
+    path = Path(file_and_selector(text)[0]).expanduser()
     suffixes = [suffix.lower() for suffix in path.suffixes]
     if ".npz" in suffixes[-1:]:
         return f"npz:{text}"
     if path.is_dir():
-        return f"csv:{text}" if parquet_parts(path) else f"folder:{text}"
+        return f"csv:{text}" if parquet_files(path) else f"folder:{text}"
     # A table may be compressed, as in ward.csv.gz, so look at the last two extensions. Any
     # compressed file is taken for a table. Other text is returned as it is.
     return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
 
 
-def parquet_parts(folder: Path) -> list[Path]:
+def parquet_files(folder: Path) -> list[Path]:
     """If `folder` is one table that is stored as many Parquet files, return these files in order.
     Return [] for any other folder.
 
-    Such a folder has only Parquet files and the files of BESIDE_PARTS. It may have subfolders
+    Such a folder has only Parquet files and the files of BESIDE_PARQUET. It may have subfolders
     called COLUMN=VALUE, such as year=2024, as Spark writes them.
     """
     parts = []
@@ -96,7 +96,7 @@ def parquet_parts(folder: Path) -> list[Path]:
                 continue
             if name.lower().endswith((".parquet", ".parq", ".pq")):
                 parts.append(Path(parent, name))
-            elif not name.lower().endswith(BESIDE_PARTS):
+            elif not name.lower().endswith(BESIDE_PARQUET):
                 return []
     # Sort by the paths' components, which are strings. Path objects would ignore case on Windows,
     # and give another order there.
@@ -110,7 +110,7 @@ def _is_bookkeeping(name: str) -> bool:
     return name.startswith(".") or (name.startswith("_") and "=" not in name)
 
 
-def file_and_part(path: str) -> tuple[str, str]:
+def file_and_selector(path: str) -> tuple[str, str]:
     """Split 'ward.xlsx#March' into the file and the sheet. A file's name may itself contain '#', so
     the longest name of an existing file wins.
     """
@@ -139,7 +139,7 @@ def path_of(text: str) -> str:
     kind, colon, path = text.partition(":")
     if text in SOURCES or is_code_reference(text):
         return ""
-    return file_and_part(path if colon and kind in PATHS else text)[0]
+    return file_and_selector(path if colon and kind in PATHS else text)[0]
 
 
 def missing_path(text: str) -> str:

@@ -3,11 +3,11 @@
 `gossipd data check` compares the table with the job, and makes a *proposal*. If the owner accepts
 it, the matching is stored in `data.matchings` under the job's name, and holds for that job alone. A
 matching is a dictionary with these keys:
-- PARTS, each keyed by the job's column: `names` has the owner's heading, `values` the owner's words
-  for the column's values, and `factors` the factor that converts the unit;
+- COLUMN_KEYS, each keyed by the job's column: `names` has the owner's heading, `values` the owner's
+  words for the column's values, and `factors` the factor that converts the unit;
 - READING: `missing` and `date_numbers` as under [data] of gossipd.toml, and `notation` with
   `decimal` and `dates`;
-- SEEN: the heading and the stated unit that each column in PARTS had when the owner accepted.
+- SEEN: the heading and the stated unit that each column in COLUMN_KEYS had when the owner accepted.
 
 Release 0.3.0 also stored guesses, and stored no headings. So a column without a heading in SEEN is
 *unconfirmed*.
@@ -20,10 +20,10 @@ from typing import Any
 
 from gossipd.inputs.proposal import Proposal
 
-PARTS = ("names", "values", "factors")
+COLUMN_KEYS = ("names", "values", "factors")
 READING = ("missing", "date_numbers", "notation")
 SEEN = ("headings", "units")
-ALL_PARTS = (*PARTS, *READING, *SEEN)
+ALL_KEYS = (*COLUMN_KEYS, *READING, *SEEN)
 BRIGHTNESS = "brightness"  # a special key in `factors`: the owner's answer about pictures
 CLASS_FOLDERS = "class folders"  # a special key in `values`: the owner's folder for each class
 Matching = dict[str, dict[str, Any]]
@@ -38,7 +38,7 @@ def matching_of(proposal: Proposal) -> Matching:
     return merged({"names": names, "values": values, "factors": factors})
 
 
-def merged(*matchings: Mapping[str, Any], parts: Collection[str] = PARTS) -> Matching:
+def merged(*matchings: Mapping[str, Any], parts: Collection[str] = COLUMN_KEYS) -> Matching:
     """Merge these `parts` of several matchings, and drop empty parts. For each column, later
     matchings win.
     """
@@ -51,18 +51,20 @@ def merged(*matchings: Mapping[str, Any], parts: Collection[str] = PARTS) -> Mat
 
 
 def without(
-    matching: Mapping[str, Any], columns: Collection[str], parts: Collection[str] = (*PARTS, *SEEN)
+    matching: Mapping[str, Any],
+    columns: Collection[str],
+    parts: Collection[str] = (*COLUMN_KEYS, *SEEN),
 ) -> Matching:
     """Return a copy of a matching in which these `parts` have no entries for the given columns."""
     kept = dict(matching)
     for part in kept.keys() & parts:
         kept[part] = {name: entry for name, entry in kept[part].items() if name not in columns}
-    return merged(kept, parts=ALL_PARTS)
+    return merged(kept, parts=ALL_KEYS)
 
 
 def changed_columns(matching: Mapping[str, Any]) -> set[str]:
     """Return the job's columns that a matching renames, recodes or multiplies."""
-    return {name for part in PARTS for name in matching.get(part, ())}
+    return {name for part in COLUMN_KEYS for name in matching.get(part, ())}
 
 
 def unconfirmed(matching: Mapping[str, Any]) -> list[str]:
@@ -83,4 +85,4 @@ def confirmed(matching: Mapping[str, Any], proposal: Proposal) -> Matching:
         headings[name] = match.heading if match else matching.get("names", {}).get(name, name)
         if match and match.unit and name in matching.get("factors", ()):
             units[name] = match.unit
-    return merged({"headings": headings, "units": units}, matching, parts=ALL_PARTS)
+    return merged({"headings": headings, "units": units}, matching, parts=ALL_KEYS)

@@ -110,7 +110,7 @@ class SentValues:
     momentary = not_additive  # its name up to 0.5.0, for derived algorithms
 
     @property
-    def coarse(self) -> int:
+    def int8_count(self) -> int:
         """The number of values at the end of a message that are always sent with few bits: the mean
         gradient of `scaffold`.
         """

@@ -39,15 +39,15 @@ EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
 # The layout of the values: (type, number of items) for each stretch of one type, in order.
 # (("F32", 3), ("I64", 1)) means three floats and then one integer.
-Runs = tuple[tuple[str, int], ...]
+DtypeCounts = tuple[tuple[str, int], ...]
 
 
-def values_bytes(runs: Runs) -> int:
+def values_bytes(runs: DtypeCounts) -> int:
     """Return the size of the values, without their padding."""
     return sum(ITEM_BYTES[dtype] * count for dtype, count in runs)
 
 
-def slice_bytes(runs: Runs, members: int, *, is_masked: bool) -> int:
+def slice_bytes(runs: DtypeCounts, members: int, *, is_masked: bool) -> int:
     """Return the size of each share and each slice. A masked number has 32 bits."""
     if is_masked:
         return sums.slice_bytes(4 * sum(count for _, count in runs), members)
@@ -59,7 +59,7 @@ def slice_bytes(runs: Runs, members: int, *, is_masked: bool) -> int:
 class CheckValues:
     """Check the values in the payload. The reply's `invalid` is the offset of a bad number."""
 
-    runs: Runs
+    runs: DtypeCounts
     is_masked: bool
 
 
@@ -68,7 +68,7 @@ class MaskValues:
     """Mask the values in the payload with an X25519 `secret`, which the daemon uses only once. The
     reply's payload has a share for each member."""
 
-    runs: Runs
+    runs: DtypeCounts
     group: tuple[Term, ...]  # all members, with their public keys and weights
     secret: bytes
     context: bytes  # identifies this sum; the masks depend on it
@@ -82,7 +82,7 @@ class ReduceShares:
     member. The reply's `invalid` is the index of a member whose share is bad.
     """
 
-    runs: Runs
+    runs: DtypeCounts
     group: tuple[Term, ...]
     is_masked: bool
     place: int  # this peer's index in the group
@@ -95,7 +95,7 @@ class OpenMean:
     With masks, the reply's payload is the mean. Without masks, the slices are the mean already.
     """
 
-    runs: Runs
+    runs: DtypeCounts
     group: tuple[Term, ...]
     is_masked: bool
 

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 
 from learner.protocol import means
 from learner.protocol.channel import Received
-from learner.protocol.means import ITEM_BYTES, MAX_INTEGER, MeanStepDone, Runs
+from learner.protocol.means import ITEM_BYTES, MAX_INTEGER, DtypeCounts, MeanStepDone
 from learner.protocol.messages import Message
 from learner.protocol.shared_memory import Pool
 from learner.sums import masked_sum
@@ -187,7 +187,7 @@ def _parts(payload: Received, *, further: int = 0, size: int = 0) -> Sequence[By
 # Numbers of several types.
 
 
-def _pieces(runs: Runs, offset: int, size: int) -> Iterator[tuple[str, slice]]:
+def _pieces(runs: DtypeCounts, offset: int, size: int) -> Iterator[tuple[str, slice]]:
     """Cut the bytes from `offset` to `offset + size` of the values into pieces. Each piece has one
     type, and fits into the processor's cache. Yield each piece's type and its range of bytes,
     counted from `offset`.
@@ -234,7 +234,7 @@ def _is_valid(numbers: NDArray[Any]) -> NDArray[np.bool_]:
     return is_finite
 
 
-def _first_invalid(runs: Runs, data: Bytes, offset: int = 0) -> int | None:
+def _first_invalid(runs: DtypeCounts, data: Bytes, offset: int = 0) -> int | None:
     """Return the byte offset in `data` of the first number that cannot be averaged, or None. `data`
     begins at `offset` of the values.
     """
@@ -248,13 +248,13 @@ def _first_invalid(runs: Runs, data: Bytes, offset: int = 0) -> int | None:
 # The values as the message of a masked sum.
 
 
-def _words(runs: Runs) -> Words:
+def _words(runs: DtypeCounts) -> Words:
     """Return the layout of the values in a masked sum: the floats first, and then the integers."""
     integers = sum(count for dtype, count in runs if dtype not in FLOATS)
     return Words(values=sum(count for _, count in runs), exact=integers)
 
 
-def _floats_first(runs: Runs) -> Iterator[tuple[str, slice, slice]]:
+def _floats_first(runs: DtypeCounts) -> Iterator[tuple[str, slice, slice]]:
     """Yield the type and the bytes of each piece of the values, and its positions in a message."""
     pieces = _pieces(runs, 0, means.values_bytes(runs))
     position = 0
@@ -264,7 +264,7 @@ def _floats_first(runs: Runs) -> Iterator[tuple[str, slice, slice]]:
         position += count
 
 
-def _update(runs: Runs, values: Bytes, secret: X25519PrivateKey | None = None) -> Update:
+def _update(runs: DtypeCounts, values: Bytes, secret: X25519PrivateKey | None = None) -> Update:
     """Return the values as an update of a model of zeros. Raises SumFailed."""
     words = _words(runs)
     message = np.empty(words.values, np.float32)

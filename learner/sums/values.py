@@ -33,7 +33,7 @@ class JointValues:
         message = algorithm.part(1)
         # The scalars and gradients that follow the model.
         self._extra_values = message.values - fragments.values
-        gradients = message.coarse
+        gradients = message.int8_count
         self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension

@@ -127,7 +127,7 @@ async def test_a_set_back_ends_the_pages_of_named_tokens(peers, monkeypatch):
     async with peers() as start:
         peer = await start("a")
         await peer.call("token.issue", name="ann")
-        peer.catalogue.snapshots.on_unknown_word(int(time.time()))
+        peer.catalogue.snapshots.on_unknown_signature(int(time.time()))
         assert holders == ["token ann"]
 
 

@@ -29,7 +29,7 @@ from daemon.control.errors import Code, job_invalid, refused
 from daemon.job.bases.job_base import described
 from daemon.job.life import State
 from daemon.job.local_job import LocalJob
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobRejected
 from daemon.job.posting.notice_forms import GO_ON, PAUSE, STOP
 from daemon.job.processes.programs import ask
@@ -423,7 +423,7 @@ async def post(
     wire = job.spreader.wire_for(settings)
     try:
         posted = await job.submit(settings, is_repeat=is_repeat, script=script, copy_of=copy_of)
-    except (NotAnAuthor, JobRejected) as error:
+    except (MayNotSubmit, JobRejected) as error:
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
     answer: SubmittedJob = {"version": posted.version, "digest": posted.digest, "run": posted.run}
@@ -581,6 +581,6 @@ def _order(job: LocalJob, order: str) -> JobOrder:
         raise job_invalid(message)
     try:
         job.orders.give(order)
-    except NotAnAuthor:
+    except MayNotSubmit:
         raise refused(NO_ORDERS) from None
     return {"run": job.posted.run, "order": order}

@@ -24,7 +24,7 @@ from overlay.membership.signatures import Forged
 PURPOSE = "job"
 
 
-class NotAnAuthor(Exception):
+class MayNotSubmit(Exception):
     """This peer's role does not permit it to submit jobs."""
 
 
@@ -44,13 +44,13 @@ class Authors:
         self._accepted_roles = ROLES[: ROLES.index(lowest_role) + 1]  # ROLES has the highest first
 
     def sign(self, version: int, text: str) -> Proof:
-        """Sign a job that this peer submits now. Raises NotAnAuthor."""
+        """Sign a job that this peer submits now. Raises MayNotSubmit."""
         signed_at = int(time.time())
         chain, signature = self._overlay.signer.word(self._purpose, (version, text, signed_at))
         proof = Proof(signed_at, chain, signature)
         objection = self.objection(JobOffer(version, text, proof))
         if objection:
-            raise NotAnAuthor(objection)
+            raise MayNotSubmit(objection)
         return proof
 
     def objection(self, offer: JobOffer) -> str:

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 
-from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.authors import Authors, MayNotSubmit
 from daemon.job.posting.notice_forms import (
     GO_ON,
     NOT_LIFTED,
@@ -43,9 +43,9 @@ class Orders:
         self._overruled: list[Notice] = []  # the later orders that were logged as not counting
 
     def give(self, order: str) -> None:
-        """Send an order to all peers. Raises NotAnAuthor."""
+        """Send an order to all peers. Raises MayNotSubmit."""
         if reason := self._authors.own_objection():  # why this peer may not submit jobs, or ''
-            raise NotAnAuthor(reason)
+            raise MayNotSubmit(reason)
         # Date the order after the last one, so that it counts even if this clock is behind.
         after = max((notice.proof.at for notice in self._valid(ORDER)), default=0)
         self._notices.post(ORDER.name, order, run=self._local.progress.run, after=after)

@@ -32,7 +32,7 @@ from functools import partial
 
 from daemon.job.posting.approval_keeper import ApprovalKeeper
 from daemon.job.posting.attachments import Attachments
-from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.authors import Authors, MayNotSubmit
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.consent import Approval, kind_of
 from daemon.job.posting.older_peers import offer_to, unknown_to
@@ -124,7 +124,7 @@ class JobSpreader:
         """Make `job` the network's job. `is_repeat` is true if the owner repeats the job on
         purpose, with the data as they are today.
 
-        Raises NotAnAuthor, JobRejected or StoreFailed; the current job then does not change.
+        Raises MayNotSubmit, JobRejected or StoreFailed; the current job then does not change.
         """
         try:
             # If the job is too long, store its columns or code apart, and keep only their hashes.
@@ -320,7 +320,7 @@ class JobSpreader:
         """Sign this peer's own job with its new key; the run keeps its name."""
         try:
             proof = self._authors.sign(posted.version, posted.text)
-        except NotAnAuthor as error:
+        except MayNotSubmit as error:
             self._local.report("job.unauthorised", {"from": "this peer", "reason": str(error)})
             return
         posted = replace(posted, proof=proof)
@@ -396,7 +396,7 @@ class JobSpreader:
             return
         # Report the sign of a restore from a snapshot, with the time of the forgotten signature.
         if self._is_forgotten_own_job(posted):
-            self._local.timeline.on_unknown_word(posted.proof.at)
+            self._local.timeline.on_unknown_signature(posted.proof.at)
         previous = self.board.posted
         self.board.post(posted)
         if previous is not None and previous.run == posted.run:

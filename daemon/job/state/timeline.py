@@ -18,17 +18,19 @@ class Timeline:
     """The callbacks, which all jobs of a peer share.
 
     - `mark`: call it after a change that a snapshot must not undo unnoticed.
-    - `on_unknown_word`: call it when a neighbour has something that this peer signed and the store
-      does not know. Its argument is the Unix time of the signature.
+    - `on_unknown_signature`: call it when a neighbour has something that this peer signed and the
+      store does not know. Its argument is the Unix time of the signature.
     - `on_unknown_notice`: the same for a notice.
     """
 
     mark: Callable[[], None]
-    on_unknown_word: Callable[[int], None]
+    on_unknown_signature: Callable[[int], None]
     on_unknown_notice: Callable[[Notice], None]
 
 
 # Callbacks that do nothing.
 NOT_WATCHED = Timeline(
-    mark=lambda: None, on_unknown_word=lambda signed_at: None, on_unknown_notice=lambda notice: None
+    mark=lambda: None,
+    on_unknown_signature=lambda signed_at: None,
+    on_unknown_notice=lambda notice: None,
 )

@@ -28,7 +28,7 @@ from typing import Any
 
 import trio
 
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.job.posting.board import JobBoard, JobRejected
 from daemon.job.posting.notices import Notices
 from daemon.job.posting.older_peers import unknown_to
@@ -349,7 +349,7 @@ class Defaults:
         job = without_correction(posted.job, choice.keys)
         try:
             await post(job, replace(choice, reason=reason, gives_way=False))
-        except (NotAnAuthor, JobRejected, StoreFailed) as error:
+        except (MayNotSubmit, JobRejected, StoreFailed) as error:
             reason = f"{member} needs this job with dpsgd, which cannot be submitted: {error}"
             self._local.report("job.ignored", {"reason": reason})
             await trio.sleep(RETRY_S)

@@ -46,10 +46,10 @@ from gossipd_study.page.steps import doubts
 from gossipd_study.page.steps.state import Chosen, Form, Invited, State, View
 from gossipd_study.page.steps.uploads import leaves_upload, page_text, without_paths
 from gossipd_study.questions import ShowData, Shown
-from learner.job.data_sources import TABLES, parquet_parts, path_of, upload_with
+from learner.job.data_sources import TABLES, parquet_files, path_of, upload_with
 from learner.job.own_words import all_words
 from learner.job.proposal import (
-    PARTS,
+    COLUMN_KEYS,
     merged,
     unconfirmed,
     without,
@@ -201,7 +201,7 @@ def source_for(node: Node, chosen: Chosen) -> str:
     path = steps_of(node).uploads.path(chosen.upload)
     sheet = chosen.sheet
     if not sheet:
-        has_pictures = path.is_dir() and not parquet_parts(path)
+        has_pictures = path.is_dir() and not parquet_files(path)
         return f"folder:{path}" if has_pictures else f"csv:{path}"
     if path.is_dir() and sheet in _tables_in(path):
         return f"csv:{path / sheet}"
@@ -292,7 +292,9 @@ def _corrected(own_settings: View, chosen: Chosen, name: str, correction: object
     shown = {entry["name"]: entry["heading"] for entry in (chosen.match or {}).get("columns", ())}
     if name not in shown or not isinstance(correction, dict):
         raise wrong(field, f"{name!r:.80} must be a column of the study, with its corrections.")
-    before = Correction(shown[name], *(own_settings.get(part, {}).get(name) for part in PARTS[1:]))
+    before = Correction(
+        shown[name], *(own_settings.get(part, {}).get(name) for part in COLUMN_KEYS[1:])
+    )
     # What was said of one of the owner's columns does not hold for another.
     is_same = correction.get("heading", shown[name]) == shown[name]
     now = changed(before if is_same else Correction(), correction, field)
@@ -308,7 +310,7 @@ def _corrected(own_settings: View, chosen: Chosen, name: str, correction: object
     if now.unmeasured:
         unmeasured.append(name)
     settings: View = own_settings | {"unmeasured": unmeasured}
-    for part, value in zip(PARTS, (now.heading or None, values, now.factor), strict=True):
+    for part, value in zip(COLUMN_KEYS, (now.heading or None, values, now.factor), strict=True):
         settings[part] = dict(own_settings.get(part, {}))
         settings[part].pop(name, None)
         if value is not None and not now.unmeasured:
@@ -446,7 +448,7 @@ def check_further_study(node: Node, study: Job) -> None:
 def settings_of(node: Node, chosen: Chosen, job: str) -> DataSettings:
     """The section [data] for these data, and the job with this name."""
     before = data_in_use(node)
-    general = {key: value for key, value in chosen.given.items() if key not in PARTS}
+    general = {key: value for key, value in chosen.given.items() if key not in COLUMN_KEYS}
     general["unmeasured"] = tuple(general.get("unmeasured", ()))
     matchings = {
         name: matching

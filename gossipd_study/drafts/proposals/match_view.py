@@ -30,7 +30,7 @@ from learner.data.account import Account
 from learner.data.tables.converting import Note, Problem
 from learner.data.tables.files.cells import number_text
 from learner.data.tables.files.reading import Table
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.errors import LearnerError
 from learner.job import reasons
 from learner.job.analysis import Analysis, without_complete_rows
@@ -177,7 +177,7 @@ def _overview(
     }
 
 
-def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
+def _regression_notes(fitted: MatchedTable, job: Job) -> list[Note]:
     """Note the rows that the study's regression leaves out, because they lack a value."""
     if job.statistics.regression == "none":
         return []
@@ -205,7 +205,7 @@ def _regression_notes(fitted: Fit, job: Job) -> list[Note]:
     return [Note(column="", message=Message(finding))]
 
 
-def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View:
+def _column_view(match: Match, fitted: MatchedTable, table: Table, own: OwnTable) -> View:
     name = match.column
     # An owner's column of label lists, such as 'Edema|Mass', is not in `fitted.columns`: the job
     # has a yes/no column for each label instead. Show it as an outcome of the kind "text".
@@ -243,7 +243,7 @@ def _column_view(match: Match, fitted: Fit, table: Table, own: OwnTable) -> View
     }
 
 
-def _words_as_read(match: Match, fitted: Fit, table: Table) -> dict[str, str]:
+def _words_as_read(match: Match, fitted: MatchedTable, table: Table) -> dict[str, str]:
     """Return, for each of the job's values, the owner's most frequent text that is read as it."""
     cells = table.columns.get(match.heading)
     if cells is None or match.column not in fitted.values:
@@ -256,7 +256,7 @@ def _words_as_read(match: Match, fitted: Fit, table: Table) -> dict[str, str]:
     return own_words
 
 
-def _converted_row(fitted: Fit, row: int) -> list[str]:
+def _converted_row(fitted: MatchedTable, row: int) -> list[str]:
     cells = []
     for name in fitted.values:
         text = with_label(_converted_cell(fitted, name, row), fitted.columns[name].labels)
@@ -264,7 +264,7 @@ def _converted_row(fitted: Fit, row: int) -> list[str]:
     return cells
 
 
-def _converted_cell(fitted: Fit, name: str, row: int) -> str:
+def _converted_cell(fitted: MatchedTable, name: str, row: int) -> str:
     """Write a cell in the job's values and units; '' if it is missing."""
     column = fitted.columns[name]
     number = float(fitted.values[name][row])

@@ -39,7 +39,7 @@ from learner.data.held_out.digests import Digests, Mask, Numbers
 from learner.data.held_out.records import Records
 from learner.data.tables import events
 from learner.data.tables.files.cells import Cells
-from learner.data.tables.matching import Fit
+from learner.data.tables.matching import MatchedTable
 from learner.errors import LearnerError
 from learner.job.analysis import Analysis
 from learner.job.settings import Job
@@ -249,7 +249,7 @@ def _hash_rows(cells: Mapping[str, Cells], headings: Sequence[str]) -> Digests:
     return rows
 
 
-def _outcome_classes(fitted: Fit, name: str) -> np.ndarray:
+def _outcome_classes(fitted: MatchedTable, name: str) -> np.ndarray:
     """Return the group of Table 1 that each row is in; 0 if the outcome is a number."""
     column = fitted.columns[name]
     values = fitted.values[name]
@@ -258,7 +258,7 @@ def _outcome_classes(fitted: Fit, name: str) -> np.ndarray:
     return values if column.classes else np.zeros(len(values))
 
 
-def _outcome_of(fitted: Fit, name: str, used_rows: Mask) -> Variable:
+def _outcome_of(fitted: MatchedTable, name: str, used_rows: Mask) -> Variable:
     column = fitted.columns[name]
     values = fitted.values[name][used_rows]
     if column.classes:  # "no" is −1

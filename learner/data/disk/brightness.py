@@ -56,7 +56,7 @@ class Survey:
     colour_tops: list[float] = field(default_factory=list)
 
     @property
-    def clipped_share(self) -> float:
+    def clipped_fraction(self) -> float:
         """The fraction of pixels above white, in the pictures with more than 8 bits."""
         return statistics.fmean(self.clipped or [0.0])
 
@@ -69,7 +69,7 @@ class Survey:
         if top <= 0:
             return 0.0
         current_white = max(self.whites)
-        if top > DARK * current_white and self.clipped_share <= CLIPPED:
+        if top > DARK * current_white and self.clipped_fraction <= CLIPPED:
             return 0.0
         # The largest value of the smallest bit depth that holds `top`, such as 4095 for 12 bits.
         likely_white = float(2 ** math.ceil(math.log2(top + 1)) - 1)

@@ -384,10 +384,10 @@ def with_pixel_hashes(
         if isinstance(at_default_side, PictureDamaged):
             yield at_default_side
         else:
-            yield picture, mark_of(at_default_side)
+            yield picture, pixel_hash_of(at_default_side)
 
 
-def mark_of(picture: Any) -> bytes:
+def pixel_hash_of(picture: Any) -> bytes:
     """Return the pixel hash, which is equal for Pillow images that look the same."""
     from PIL import Image
 

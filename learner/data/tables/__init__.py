@@ -15,7 +15,8 @@ The data:
   spellings of the job's values, such as "F" for "female".
 - A *value label* says what a code means, such as 1 = "female". A *group* is a group of records.
 
-The result is a `Fit` (always called `fitted`), with the converted columns and these findings:
+The result is a `MatchedTable` (always called `fitted`), with the converted columns and these
+findings:
 - a *problem* keeps the peer from training, and a *note* only informs the owner;
 - a *question* is a doubt that only the owner can settle;
 - a *stop* says that so much is left out that the model would be biased;

@@ -19,7 +19,7 @@ from learner.data.tables.converting import Problem
 from learner.data.tables.files.cells import Cells
 from learner.data.tables.files.notation import named
 from learner.data.tables.files.reading import Table
-from learner.data.tables.table_fit import Fit
+from learner.data.tables.table_fit import MatchedTable
 from learner.job import reasons
 from learner.schema import toml_value
 
@@ -77,7 +77,9 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
     return Problem(name, ABSENT.with_remedies(remedy), code)
 
 
-def check_absent_event(fitted: Fit, table: Table, name: str, pairs: Mapping[str, str]) -> None:
+def check_absent_event(
+    fitted: MatchedTable, table: Table, name: str, pairs: Mapping[str, str]
+) -> None:
     """Handle a survival table that lacks the event's column `name`. Every row then counts as an
     event. That is only noted, unless an unused column looks like the event's column; then it is a
     problem.
@@ -102,7 +104,7 @@ def check_absent_event(fitted: Fit, table: Table, name: str, pairs: Mapping[str,
     fitted.problems.append(Problem(name, message, reasons.NO_COLUMN))
 
 
-def treat_as_missing(fitted: Fit, table: Table, name: str, why: Message) -> None:
+def treat_as_missing(fitted: MatchedTable, table: Table, name: str, why: Message) -> None:
     """Take a column as missing in every row."""
     fitted.values[name] = numpy.full(len(table), numpy.nan)
     fitted.missing[name] = len(table)

@@ -26,7 +26,7 @@ from learner.data.messages import AS_MISSING, OwnSetting, suffixed, terminal_onl
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.events import no_value_in, time_and_event
 from learner.data.tables.files.cells import Cells, Mask, Numbers
-from learner.data.tables.files.notation import MOSTLY, LossNote, named
+from learner.data.tables.files.notation import MOSTLY, LeftOutNote, named
 from learner.data.tables.files.reading import NO_NAME, Table
 from learner.data.tables.own_codes import NO_FINDING
 from learner.job.columns import Column
@@ -62,7 +62,7 @@ def column_flag(name: str, kind: str) -> str:
 def count_reading(account: Account, table: Table) -> None:
     """Add the lines and columns of the file that are no part of the table."""
     for note in table.notes:
-        if isinstance(note, LossNote):
+        if isinstance(note, LeftOutNote):
             account.add(Lost.ROWS, note)
     for name in sorted(table.durations):
         account.add(Lost.RETYPED, "durations are read as days", name=name)

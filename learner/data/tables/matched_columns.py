@@ -1,7 +1,7 @@
 """Reads a table's columns that match the job's: inputs, targets, times to an event, and ids.
 
 `matching.fit` calls these functions. `converting` turns the cells into numbers; this module checks
-the result, and stores it in the `Fit`.
+the result, and stores it in the `MatchedTable`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from learner.data.tables.files.cells import Cells, Mask
 from learner.data.tables.files.reading import Table, missing
 from learner.data.tables.forms import for_column
 from learner.data.tables.own_codes import in_jobs_words, without_words
-from learner.data.tables.table_fit import Fit
+from learner.data.tables.table_fit import MatchedTable
 from learner.data.tables.unnamed_ids import unnamed_ids
 from learner.data.tables.unread_amounts import amount_question, unread_amounts
 from learner.job import reasons
@@ -40,7 +40,7 @@ NO_SCALE = Message(
 
 
 def read_column(
-    fitted: Fit, table: Table, name: str, column: Column, here: str, own: OwnTable
+    fitted: MatchedTable, table: Table, name: str, column: Column, here: str, own: OwnTable
 ) -> None:
     """Convert one column into `fitted`, and note what is wrong with it. This removes the column
     from `table`.
@@ -82,7 +82,7 @@ def read_column(
     fitted.notes += conversion.notes
 
 
-def _report_missing(fitted: Fit, name: str, column: Column, empty: Mask) -> None:
+def _report_missing(fitted: MatchedTable, name: str, column: Column, empty: Mask) -> None:
     """Count a column's `empty` cells, and report if the model gets few or none of its values."""
     if count := int(empty.sum()):
         fitted.missing[name] = count
@@ -116,7 +116,11 @@ def _negative_problem(name: str, places: str) -> Problem:
 
 
 def read_time(
-    fitted: Fit, table: Table, cells: Mapping[str, Cells], pairs: Mapping[str, str], own: OwnTable
+    fitted: MatchedTable,
+    table: Table,
+    cells: Mapping[str, Cells],
+    pairs: Mapping[str, str],
+    own: OwnTable,
 ) -> dict[Message, Mask]:
     """Read the time to an event into `fitted`. Returns masks of the rows without one, by reason.
 
@@ -165,7 +169,7 @@ def read_time(
     return lacking
 
 
-def _note_date_codes(fitted: Fit, cells: Mapping[str, Cells], own: OwnTable) -> None:
+def _note_date_codes(fitted: MatchedTable, cells: Mapping[str, Cells], own: OwnTable) -> None:
     """Note dates that seem to be codes for a missing value, in the columns that give a time."""
     for source, source_cells in cells.items():
         real_days = own.values.get(source, {})
@@ -186,7 +190,7 @@ def _without_real_days(own: OwnTable, name: str) -> OwnTable:
     return replace(own, values={**own.values, name: words}) if name in own.values else own
 
 
-def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
+def read_group(fitted: MatchedTable, table: Table, pairs: Mapping[str, str], own: OwnTable) -> None:
     """Read the ids of the job's group column. A table may lack it, because its rows may all be of
     different patients. If the job has no group, note a column that seems to be one."""
     name = next((name for name, column in fitted.columns.items() if column.kind == "group"), "")
@@ -233,7 +237,7 @@ def read_group(fitted: Fit, table: Table, pairs: Mapping[str, str], own: OwnTabl
         fitted.note("", message)
 
 
-def _report(fitted: Fit, name: str, finding: Message, are_many: bool) -> None:
+def _report(fitted: MatchedTable, name: str, finding: Message, are_many: bool) -> None:
     """Report wrong cells: as a problem if they are many, and otherwise as a note."""
     if are_many:
         fitted.problems.append(Problem(name, finding, reasons.KIND))

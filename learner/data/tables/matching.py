@@ -47,13 +47,13 @@ from learner.data.tables.own_codes import (
 )
 from learner.data.tables.qualifier_doubts import qualifier_doubts
 from learner.data.tables.stored_matching import outdated
-from learner.data.tables.table_fit import Fit
+from learner.data.tables.table_fit import MatchedTable
 from learner.job import reasons
 from learner.job.columns import Column, OwnTable
 from learner.job.proposal import without
 from learner.schema import toml_value
 
-__all__ = ["Fit", "fit"]
+__all__ = ["MatchedTable", "fit"]
 
 MATCH_AGAIN = Remedy(
     "match this table anew: gossipd data check FILE --job JOB --accept",
@@ -72,7 +72,7 @@ def fit(
     is_split: bool = True,
     is_strict: bool = False,
     can_ask: bool = False,
-) -> Fit:
+) -> MatchedTable:
     """Match the table with the job's columns. This takes the cells out of the table, to save
     memory.
 
@@ -84,7 +84,7 @@ def fit(
       so that a stored job goes on.
     """
     own = own or OwnTable()
-    fitted = Fit(columns)
+    fitted = MatchedTable(columns)
     # Step 1: find each of the job's columns in the table. `headings` stays complete, while
     # `table.columns` loses each column that has been read.
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
@@ -152,7 +152,7 @@ def fit(
 
 
 def _note_unused_settings(
-    fitted: Fit, table: Table, wanted: Mapping[str, Column], own: OwnTable
+    fitted: MatchedTable, table: Table, wanted: Mapping[str, Column], own: OwnTable
 ) -> None:
     """Note the owner's settings that have no effect, because they name the wrong columns."""
     for message in unknown_columns(table.columns, own):
@@ -169,7 +169,13 @@ def _note_unused_settings(
 
 
 def _handle_absent_column(
-    fitted: Fit, table: Table, name: str, pairs: Mapping[str, str], own: OwnTable, *, is_split: bool
+    fitted: MatchedTable,
+    table: Table,
+    name: str,
+    pairs: Mapping[str, str],
+    own: OwnTable,
+    *,
+    is_split: bool,
 ) -> None:
     """Fill in the values of a column that the table lacks, if the job allows that. Otherwise report
     a problem.
@@ -199,7 +205,7 @@ def _handle_absent_column(
         fitted.problems.append(problem)
 
 
-def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
+def _with_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTable:
     """Apply the owner's stored matching, as far as it still holds for this table."""
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
@@ -220,7 +226,7 @@ def _with_matching(fitted: Fit, table: Table, own: OwnTable) -> OwnTable:
     return replace(own, matching=matching).for_table(table.columns)
 
 
-def _report_stops(fitted: Fit, rows: int, *, is_strict: bool) -> None:
+def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
     """Report the stops, and the inputs that have values only in dropped rows, as problems or
     notes.
     """
@@ -245,7 +251,9 @@ def _report_stops(fitted: Fit, rows: int, *, is_strict: bool) -> None:
             fitted.note(name, message)
 
 
-def _complete_account(fitted: Fit, present: list[str], lacking: Mapping[Message, Mask]) -> None:
+def _complete_account(
+    fitted: MatchedTable, present: list[str], lacking: Mapping[Message, Mask]
+) -> None:
     """Add whole columns and rows to the account. `present` names the job's columns that the table
     has. `lacking` has the rows without a time to an event, by reason.
     """

@@ -13,7 +13,7 @@ import numpy
 
 from learner.data.tables.encoding import logarithms
 from learner.data.tables.groups import are_enough
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.source import does_not_fit, opened
 from learner.job import columns, scales
 from learner.job.columns import OwnTable
@@ -33,7 +33,7 @@ def answer(question: ColumnFigures) -> dict[str, Any]:
     return own_scales(fitted, least=question.least)
 
 
-def own_scales(fitted: Fit, *, least: int = 0) -> dict[str, tuple[float, float]]:
+def own_scales(fitted: MatchedTable, *, least: int = 0) -> dict[str, tuple[float, float]]:
     """Return the rounded mean and spread of each number or date that enough records have.
 
     `least` is the owner's threshold for small cells."""

@@ -21,7 +21,7 @@ from learner.data.disk.listing import ids_of
 from learner.data.disk.picture_groups import groups_of
 from learner.data.held_out import digests
 from learner.data.tables.picture_paths import files_in
-from learner.data.tables.table_fit import Fit
+from learner.data.tables.table_fit import MatchedTable
 from learner.job.columns import OwnTable
 from learner.job.settings import Data
 
@@ -47,12 +47,12 @@ class ByPath:
             yield row[0].numpy()
 
 
-def columns_of(fitted: Fit) -> list[str]:
+def columns_of(fitted: MatchedTable) -> list[str]:
     """The names of the columns of pictures."""
     return [name for name in fitted.texts if fitted.columns[name].kind == "picture"]
 
 
-def files_of(fitted: Fit) -> list[Path]:
+def files_of(fitted: MatchedTable) -> list[Path]:
     """Return the distinct picture files of the rows that have all targets, sorted."""
     targets = [fitted.values[name] for name, column in fitted.columns.items() if column.predict]
     rows = ~numpy.isnan(targets).any(0)
@@ -61,7 +61,7 @@ def files_of(fitted: Fit) -> list[Path]:
     )
 
 
-def encoded(fitted: Fit, data: Data, own: OwnTable, encoding: Encoding) -> ByPath:
+def encoded(fitted: MatchedTable, data: Data, own: OwnTable, encoding: Encoding) -> ByPath:
     """Compute the features of the pictures. Also set `fitted.keys`, and set `fitted.group` from
     DICOM headers if the table has no group column. Raises LearnerError.
     """

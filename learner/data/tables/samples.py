@@ -18,7 +18,7 @@ from learner.data.tables import events
 from learner.data.tables.encoding import as_rule, write_encoded, write_inputs
 from learner.data.tables.files.cells import Mask, Places
 from learner.data.tables.files.notation import named
-from learner.data.tables.table_fit import Fit
+from learner.data.tables.table_fit import MatchedTable
 from learner.errors import LearnerError
 
 
@@ -33,7 +33,7 @@ class Samples:
     rows_without_target: int  # how many rows were left out
 
 
-def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
+def samples(fitted: MatchedTable, encoding: CellEncoding | None = None) -> Samples:
     """Build the model's inputs and targets, leaving out rows without a target. To save memory, this
     removes the values from `fitted`. Raises ValueError if no row is left.
     """
@@ -60,7 +60,7 @@ def samples(fitted: Fit, encoding: CellEncoding | None = None) -> Samples:
     return Samples(inputs(fitted, usable, encoding), y, records, empty, dropped_count)
 
 
-def records_of(fitted: Fit) -> Records:
+def records_of(fitted: MatchedTable) -> Records:
     """Return the digests and the groups of all rows."""
     targets = [name for name, column in fitted.columns.items() if column.predict]
     input_values = {name: values for name, values in fitted.values.items() if name not in targets}
@@ -77,7 +77,7 @@ def records_of(fitted: Fit) -> Records:
     return records
 
 
-def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> Any:
+def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = None) -> Any:
     """Build the model's inputs for the `usable` rows, float32 [n, inputs]. This removes the values
     from `fitted`. Raises LearnerError (data).
     """
@@ -123,7 +123,7 @@ def inputs(fitted: Fit, usable: Mask, encoding: CellEncoding | None = None) -> A
     return x
 
 
-def _targets(fitted: Fit, names: list[str], usable: Mask) -> Any:
+def _targets(fitted: MatchedTable, names: list[str], usable: Mask) -> Any:
     """Build the targets: class numbers, standardized numbers, labels of 0 or 1, or (time,
     event).
     """

@@ -24,7 +24,7 @@ from learner.data.tables import picture_inputs, plain_numbers
 from learner.data.tables.converting import Problem
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.reading import Table, missing, read
-from learner.data.tables.matching import Fit, fit
+from learner.data.tables.matching import MatchedTable, fit
 from learner.data.tables.samples import Samples, samples
 from learner.errors import LearnerError
 from learner.job import columns as job_columns
@@ -112,13 +112,13 @@ def _with_settings_file(message: Message, own: OwnTable) -> Message:
     return suffixed(message, place, page="")
 
 
-def _notes(table: Table, fitted: Fit) -> tuple[Message, ...]:
+def _notes(table: Table, fitted: MatchedTable) -> tuple[Message, ...]:
     """Return the notes from reading the table, and those from matching its columns."""
     return (*map(Message, table.notes), *(note.with_column() for note in fitted.notes))
 
 
 def opened(
-    source: str, own: OwnTable, *, preparation: int = NEWEST, in_parts: bool = False
+    source: str, own: OwnTable, *, preparation: int = NEWEST, in_chunks: bool = False
 ) -> Table:
     """Read a table, with the notation for numbers and dates from the owner's stored matching, if
     that still applies. For the arguments, see `files.reading.read`. Raises LearnerError (data).
@@ -128,18 +128,18 @@ def opened(
             # Only the headings show whether the matching is for this table, so read the table
             # first. If it is for another table, read again without its notation.
             as_accepted = replace(own, **notation)
-            table = read(source, as_accepted, preparation=preparation, in_parts=in_parts)
+            table = read(source, as_accepted, preparation=preparation, in_chunks=in_chunks)
             if own.has_matching_for(table.columns):
                 return table
-        return read(source, own, preparation=preparation, in_parts=in_parts)
+        return read(source, own, preparation=preparation, in_chunks=in_chunks)
 
 
-def parts_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
+def chunks_of(table: Table, source: str, own: OwnTable) -> Iterator[Table]:
     """Yield the table itself or, if it is only a sample of a long file, all chunks of that file.
     Raises LearnerError (data).
     """
     with _errors_of(source, own):
-        yield from [table] if table.parts is None else table.parts()
+        yield from [table] if table.chunks is None else table.chunks()
 
 
 @contextmanager

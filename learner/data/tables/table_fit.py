@@ -1,4 +1,5 @@
-"""Defines `Fit`, the result of `matching.fit`. Its dictionaries are keyed by the job's names."""
+"""Defines `MatchedTable`, the result of `matching.fit`. Its dictionaries are keyed by the job's
+names."""
 
 from __future__ import annotations
 
@@ -16,7 +17,7 @@ from learner.job.columns import Column
 
 
 @dataclass(slots=True)
-class Fit:
+class MatchedTable:
     """A table's columns, converted as the job says, and what is wrong with them."""
 
     columns: Mapping[str, Column]

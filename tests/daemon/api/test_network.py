@@ -15,7 +15,7 @@ from daemon.control.jsonrpc import Method, answer
 from daemon.identity.credentials import Credentials
 from daemon.identity.invitations import Registrar
 from daemon.identity.renewal import NotRenewed
-from daemon.job.posting.authors import NotAnAuthor
+from daemon.job.posting.authors import MayNotSubmit
 from daemon.member_names import KnownMember, MemberNames
 from daemon.node import Node
 from daemon.storage.store import Store, StoreFull
@@ -224,7 +224,7 @@ async def test_who_may_revoke_does_by_name_or_id(world, by, whom):
 )
 async def test_a_revocation_says_if_the_job_cannot_be_submitted_again(world, unapproved, reason):
     async def submit(_):
-        raise NotAnAuthor("only the founder submits jobs")
+        raise MayNotSubmit("only the founder submits jobs")
 
     node = world.node("i")
     posted = SimpleNamespace(brief=lambda: {"author": world.id("m")}, job=Job())

@@ -10,7 +10,7 @@ import pytest
 from daemon.storage import rescue
 from daemon.storage.rescue import damaged_files
 from daemon.storage.stale_state import EPSILON_UNKNOWN, STALE_AT
-from daemon.storage.store import Invitation, PrivateSteps, Round, Sent, Store
+from daemon.storage.store import PrivateSteps, Round, Sent, Store, StoredTicket
 from overlay.identity.ids import id_of_key
 
 PAGE = 4096
@@ -29,7 +29,7 @@ def written(tmp_path_factory):
     store.put_members([(peer, {"peer_id": peer, "chain": "c" * 1500}) for peer in PEERS], [])
     store.put_revocations([(peer, bytes(900)) for peer in PEERS])
     for hashed in HASHES:
-        store.add_invitation(Invitation(hashed, "member", 3, 1000))
+        store.add_invitation(StoredTicket(hashed, "member", 3, 1000))
         store.redeem(hashed, PEERS[0])
     store.add_private_steps(PrivateSteps("1-x", 2.0, 0.1, 10))
     for number in range(90):

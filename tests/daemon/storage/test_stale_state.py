@@ -16,7 +16,7 @@ from daemon.storage import backup, stale_state
 from daemon.storage.job_store import PrefixedStore
 from daemon.storage.kept import keep
 from daemon.storage.stale_state import EPSILON_UNKNOWN, WITHDRAWAL_UNKNOWN, are_totals_unknown
-from daemon.storage.store import Invitation, Store
+from daemon.storage.store import Store, StoredTicket
 from gossipd_study.totals.approved_records import APPROVED_KEY
 
 TICKET = "a" * 64
@@ -31,7 +31,7 @@ def folder(tmp_path):
     folder = tmp_path / "old"
     folder.mkdir()
     with closing(Store(folder / "state.db", version=migration.VERSION)) as store:
-        store.add_invitation(Invitation(TICKET, "member", 1, int(time.time()) + 1000))
+        store.add_invitation(StoredTicket(TICKET, "member", 1, int(time.time()) + 1000))
         for job_store in (store, PrefixedStore(store, JOINED, ())):
             job_store.put(dict.fromkeys(GRANTS, "1-run"))
         terms = {JOINED: {"joined": True}, OTHER: {"joined": False}}

@@ -8,11 +8,11 @@ import trio
 
 import daemon.storage.store as store_module
 from daemon.storage.store import (
-    Invitation,
     PrivateSteps,
     Round,
     Sent,
     Store,
+    StoredTicket,
     StoreFailed,
     StoreFull,
 )
@@ -76,7 +76,7 @@ def test_rounds_are_found_by_job_and_number(store):
 
 
 def test_a_ticket_is_found_by_its_hash(store):
-    ticket = Invitation("h1", "issuer", 3, 1000)
+    ticket = StoredTicket("h1", "issuer", 3, 1000)
     store.add_invitation(ticket)
     assert store.invitation("h1") == ticket
     assert store.invitation("h2") is None
@@ -85,8 +85,8 @@ def test_a_ticket_is_found_by_its_hash(store):
 
 
 def test_a_tickets_uses_are_limited_and_the_same_peer_can_repeat_its_use(store):
-    store.add_invitation(Invitation("h1", "member", 2, 1000))
-    store.add_invitation(Invitation("h2", "member", 1, 1000))
+    store.add_invitation(StoredTicket("h1", "member", 2, 1000))
+    store.add_invitation(StoredTicket("h2", "member", 1, 1000))
     assert [store.redeem("h1", peer) for peer in "aabbc"] == [True, True, True, True, False]
     assert store.redeem("h1", "a")
     assert store.redeem("h2", "c")
@@ -95,7 +95,7 @@ def test_a_tickets_uses_are_limited_and_the_same_peer_can_repeat_its_use(store):
 
 def test_uses_are_counted_across_threads_and_restarts(tmp_path):
     store, admitted = Store(tmp_path / "state.db"), []
-    store.add_invitation(Invitation("h", "member", 5, 1000))
+    store.add_invitation(StoredTicket("h", "member", 5, 1000))
 
     def redeem(number):
         if store.redeem("h", f"p{number}"):
@@ -116,14 +116,14 @@ def test_uses_are_counted_across_threads_and_restarts(tmp_path):
 
 def test_the_oldest_tickets_are_deleted_with_their_uses(store, monkeypatch):
     monkeypatch.setattr("daemon.storage.store.MAX_INVITATIONS", 2)
-    store.add_invitation(Invitation("old", "member", 1, 99))
-    store.add_invitation(Invitation("new", "member", 1, 1))
+    store.add_invitation(StoredTicket("old", "member", 1, 99))
+    store.add_invitation(StoredTicket("new", "member", 1, 1))
     assert store.redeem("old", "a")
     assert store.redeem("new", "a")
-    store.add_invitation(Invitation("newest", "member", 1, 2))
+    store.add_invitation(StoredTicket("newest", "member", 1, 2))
     assert store.invitation("old") is None
     assert not store.redeem("new", "b")
-    store.add_invitation(Invitation("old", "member", 1, 500))
+    store.add_invitation(StoredTicket("old", "member", 1, 500))
     assert store.redeem("old", "b")
 
 
@@ -137,7 +137,7 @@ def test_forgetting_a_network_deletes_only_its_rows(store):
     store.put({"name": "me"})
     store.add_rounds([Round(time.time(), "1-x", 1, {"loss": 0.5})])
     store.put_members([("a", {"n": 1})], [])
-    store.add_invitation(Invitation("h", "member", 1, 1000))
+    store.add_invitation(StoredTicket("h", "member", 1, 1000))
     store.redeem("h", "a")
     store.put_revocations([("b", b"out")])
     store.forget_network()
@@ -147,7 +147,7 @@ def test_forgetting_a_network_deletes_only_its_rows(store):
 
 
 def test_with_a_full_disk_no_ticket_is_redeemed(store, fill):
-    store.add_invitation(Invitation("h", "member", 10_000, 1000))
+    store.add_invitation(StoredTicket("h", "member", 10_000, 1000))
     fill()
 
     def redeem_all():
@@ -345,7 +345,7 @@ async def test_a_full_disk_is_reported_once_and_its_end_too(clock, store, fill):
 
 
 def test_an_entry_that_the_database_refuses_is_no_trouble_of_the_disk(store):
-    ticket = Invitation("h1", "member", 1, 1000)
+    ticket = StoredTicket("h1", "member", 1, 1000)
     store.add_invitation(ticket)
     with pytest.raises(StoreFailed, match="does not take"):
         store.add_invitation(ticket)

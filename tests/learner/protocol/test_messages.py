@@ -27,7 +27,7 @@ BY_TYPE = {
     bool: st.booleans(),
     float | None: st.none() | FLOAT,
     int | None: st.none() | st.integers(0, 2**40),
-    means.Runs: st.lists(st.tuples(TEXT, st.integers(0, 2**40)), max_size=3).map(tuple),
+    means.DtypeCounts: st.lists(st.tuples(TEXT, st.integers(0, 2**40)), max_size=3).map(tuple),
     tuple[str, ...]: st.lists(TEXT, max_size=4).map(tuple),
     tuple[int, ...]: st.lists(st.integers(0, 2**31), max_size=4).map(tuple),
     tuple[float, ...] | None: st.none() | st.lists(FLOAT, max_size=4).map(tuple),

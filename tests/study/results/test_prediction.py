@@ -319,7 +319,7 @@ def test_the_jobs_event_is_in_the_file(ward, exported, tmp_path):
 
 
 @pytest.fixture
-def in_parts(monkeypatch):
+def in_chunks(monkeypatch):
     """Call it, and a table of more than 100 rows is read in parts, from small blocks."""
 
     def begin():
@@ -356,10 +356,10 @@ def assert_same_rows(found, expected):
         {f"line_{n}": f"{n},{n},no,home" for n in range(400, 502)},  # no other unit
     ],
 )
-def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, lines):
+def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_chunks, lines):
     whole = ask(ward, tmp_path / "new.csv", long_table(**lines), keep=["patient"])
-    in_parts()
-    assert len([*reading.read(str(tmp_path / "new.csv"), in_parts=True).parts()]) == 5
+    in_chunks()
+    assert len([*reading.read(str(tmp_path / "new.csv"), in_chunks=True).chunks()]) == 5
     found = ask(ward, tmp_path / "new.csv", keep=["patient"])
     assert_same_rows(found, whole)
     assert (found["notes"], found["figures"]) == (whole["notes"], whole["figures"])
@@ -367,7 +367,7 @@ def test_a_table_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
 
 
 @pytest.mark.parametrize("row_group", [7, 130, 1000])
-def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_parts, row_group):
+def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_chunks, row_group):
     rows = [
         {
             "patient": f"{n:05}" if n > 150 else None,
@@ -381,9 +381,9 @@ def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
     file = tmp_path / "new.parquet"
     parquet.write_table(pyarrow.Table.from_pylist(rows), file, row_group_size=row_group)
     whole = ask(ward, file, keep=["patient"])
-    in_parts()
-    sample = reading.read(str(file), in_parts=True)
-    assert [*map(len, sample.parts())] == [100, 100, 100, 100, 93]
+    in_chunks()
+    sample = reading.read(str(file), in_chunks=True)
+    assert [*map(len, sample.chunks())] == [100, 100, 100, 100, 93]
     ids = sample.columns["patient"]
     assert [*ids] == [rows[line - 1]["patient"] or "" for line in sample.lines]
     assert {*ids.texts} == {*ids}
@@ -392,16 +392,16 @@ def test_parquet_in_parts_gets_the_same_answers_and_notes(ward, tmp_path, in_par
     assert (found["notes"], found["figures"]) == (whole["notes"], whole["figures"])
 
 
-def test_long_parquet_has_its_dates_in_one_order(tmp_path, in_parts):
-    in_parts()
+def test_long_parquet_has_its_dates_in_one_order(tmp_path, in_chunks):
+    in_chunks()
     days = ["01/02/2024"] * 199 + ["13/02/2024"]
     parquet.write_table(pyarrow.table({"day": days, "n": range(200)}), tmp_path / "a")
-    table = reading.read(str(tmp_path / "a"), in_parts=True)
+    table = reading.read(str(tmp_path / "a"), in_chunks=True)
     assert table.columns["day"].counts == {"2024-02-01": 199, "2024-02-13": 1}
 
 
-def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_parts):
-    in_parts()
+def test_a_note_on_one_part_names_its_lines(ward, tmp_path, in_chunks):
+    in_chunks()
     text = long_table(line_250="1,old,no,home") + "\n,,," * 200
     found = ask(ward, tmp_path / "new.csv", text)
     assert len(found["rows"]) == 500
@@ -420,8 +420,8 @@ def test_a_missing_folder_for_the_answers_is_named(tmp_path):
         unnamed_file(tmp_path / "absent" / "answers.csv")
 
 
-def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_parts):
-    in_parts()
+def test_a_long_table_with_another_unit_is_refused(ward, tmp_path, in_chunks):
+    in_chunks()
     text = "age,smoker\n" + "".join(f"{365 * (20 + n % 70)},no\n" for n in range(500))
     with pytest.raises(LearnerError, match="another unit"):
         ask(ward, tmp_path / "new.csv", text)
@@ -441,16 +441,16 @@ def test_the_small_numbers_of_a_sorted_table_are_no_second_unit(ward, tmp_path):
         ask(ward, tmp_path / "new.csv", "age,smoker" + "".join(f"\n{2 * n},no" for n in range(500)))
 
 
-def test_a_part_without_values_counts_among_the_empty_cells(ward, tmp_path, in_parts):
+def test_a_part_without_values_counts_among_the_empty_cells(ward, tmp_path, in_chunks):
     text = long_table(**{f"line_{n}": f"{n},,no,home" for n in range(2, 223)})
     whole = ask(ward, tmp_path / "new.csv", text)
-    in_parts()
+    in_chunks()
     assert whole["notes"][0].startswith("age: 228 cells are empty")
     assert ask(ward, tmp_path / "new.csv")["notes"][-2:] == whole["notes"]
 
 
-def test_empty_cells_are_counted_also_if_the_sample_has_no_value(ward, tmp_path, in_parts):
-    in_parts()
+def test_empty_cells_are_counted_also_if_the_sample_has_no_value(ward, tmp_path, in_chunks):
+    in_chunks()
     text = long_table(**{f"line_{n}": f"{n},,no,home" for n in range(2, 502) if n != 304})
     assert ask(ward, tmp_path / "new.csv", text)["notes"][-2].startswith("age: 499 cells are empty")
 
@@ -463,8 +463,8 @@ def test_an_unsupported_encoding_of_parquet_is_named(ward, tmp_path, encoding):
         ask(ward, file)
 
 
-def test_bytes_that_are_no_text_leave_no_part_without_its_ids(ward, tmp_path, in_parts):
-    in_parts()
+def test_bytes_that_are_no_text_leave_no_part_without_its_ids(ward, tmp_path, in_chunks):
+    in_chunks()
     columns = {"patient": [b"a"] * 199 + [b"\xfc"], "age": [50] * 200, "smoker": ["no"] * 200}
     parquet.write_table(pyarrow.table(columns), tmp_path / "a")
     with pytest.raises(LearnerError, match="patient: its bytes are not all UTF-8"):
@@ -478,17 +478,17 @@ def test_a_damaged_page_of_parquet_is_named(ward, tmp_path):
         ask(ward, file)
 
 
-def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_parts):
-    in_parts()
+def test_a_long_table_has_its_dates_in_one_order(tmp_path, in_chunks):
+    in_chunks()
     (tmp_path / "a.csv").write_text("day,n\n" + "01/02/2024,1\n" * 100 + "13/02/2024,1\n" * 100)
-    table = reading.read(str(tmp_path / "a.csv"), in_parts=True)
+    table = reading.read(str(tmp_path / "a.csv"), in_chunks=True)
     assert table.unclear == {}
     assert table.columns["day"].counts == {"2024-02-01": 100, "2024-02-13": 100}
 
 
-def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_parts, monkeypatch):
+def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_chunks, monkeypatch):
     whole = ask(ward, tmp_path / "new.csv", long_table())
-    in_parts()
+    in_chunks()
     monkeypatch.setattr(right_answers, "MAX_OUTPUTS", 0)
     monkeypatch.setattr(right_answers, "MIN_LIMIT", 400)
     exact = ask(ward, tmp_path / "new.csv")  # as for --json
@@ -500,8 +500,8 @@ def test_the_metrics_of_very_many_records_are_of_a_sample(ward, tmp_path, in_par
     assert found["metrics"]["brier"] == pytest.approx(whole["metrics"]["brier"], abs=0.05)
 
 
-def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_parts):
-    in_parts()
+def test_the_file_has_all_answers_or_stays_as_it_was(ward, tmp_path, in_chunks):
+    in_chunks()
     unknown = {f"line_{n}": f"{n},50,no," for n in range(2, 200)}
     text, output = long_table(**unknown, line_450="=Jörg,50,no,home"), tmp_path / "answers.csv"
     whole = ask(ward, tmp_path / "new.csv", text, keep=["patient"])

@@ -23,7 +23,7 @@ from gossipd.inputs.preparation import SPACED, SUBHEADINGS, WHOLE
 from gossipd.messages import Message
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
-    LossNote,
+    LeftOutNote,
     Unclear,
     has_spaced_number,
     in_lines,
@@ -46,7 +46,7 @@ MAX_SUBHEADINGS = 8  # the rows below these lines show what the columns hold
 MIN_CONTRADICTIONS = 2
 
 
-class SubheadingsNote(LossNote):
+class SubheadingsNote(LeftOutNote):
     """Says that subheadings are left out. A job for such a table needs the version SUBHEADINGS."""
 
 
@@ -71,7 +71,7 @@ def find_start(rows: Sequence[Row], preparation: int) -> Start:
     notes: list[str] = []
     if place:
         line = rows[place].begin
-        notes.append(LossNote(f"the column names are in line {line}; what is above is left out"))
+        notes.append(LeftOutNote(f"the column names are in line {line}; what is above is left out"))
 
     first_record = place + 1
     subheadings, doubtful = _subheadings(rows[first_record:], len(names))

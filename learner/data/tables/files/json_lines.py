@@ -18,7 +18,7 @@ from gossipd.inputs.limits import amount, unpacked_limit
 from gossipd.messages import Message
 from learner.data.tables.files import sizes, text_form
 from learner.data.tables.files.cells import Contents, Typed
-from learner.data.tables.files.notation import LossNote, Unclear, tidy
+from learner.data.tables.files.notation import LeftOutNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
 # Matches the beginning of a JSON object, or of a list of objects.
@@ -61,7 +61,7 @@ def read(packed: Packed) -> Contents:
         # A cell holds one value, so a key with nested values cannot be a column.
         if any(isinstance(cell, list | dict) for cell in cells):
             contents.notes.append(
-                LossNote(f"{name:.60}: lists and objects are no single values: left out", name)
+                LeftOutNote(f"{name:.60}: lists and objects are no single values: left out", name)
             )
             continue
         contents.add(name, [*map(_cell, cells), *[""] * (len(lines) - len(cells))])

@@ -60,12 +60,12 @@ class Unclear(ValueError):
     """Data that can be read in two ways or in none. Its argument is a `Message` or a text."""
 
 
-class LossNote(str):
+class LeftOutNote(str):
     """A note that lines of a file, or its `column`, are left out of the table."""
 
     column: str
 
-    def __new__(cls, text: str, column: str = "") -> LossNote:
+    def __new__(cls, text: str, column: str = "") -> LeftOutNote:
         note = super().__new__(cls, text)
         note.column = column
         return note

@@ -33,7 +33,7 @@ from gossipd.messages import Message, Remedy
 from learner.data.disk.zip_files import ZipRefused, open_zip
 from learner.data.tables.files import sizes
 from learner.data.tables.files.notation import Unclear, named
-from learner.job.data_sources import TABLES, file_and_part
+from learner.job.data_sources import TABLES, file_and_selector
 
 # The first bytes of each compression format, by pyarrow's name for it. pyarrow lacks xz, which
 # Python's lzma reads.
@@ -203,7 +203,7 @@ def _explain_damage() -> Iterator[None]:
 def located(source: str) -> Packed:
     """The table that PATH, PATH#SHEET, ARCHIVE#FILE or ARCHIVE#FILE#SHEET names. Raises Unclear,
     OSError."""
-    name, selector = file_and_part(source)
+    name, selector = file_and_selector(source)
     path = Path(name).expanduser()
     with path.open("rb") as file:
         start = file.read(16)

@@ -20,7 +20,7 @@ import numpy
 
 from learner.data.tables.files import sizes, text_chunks, text_files
 from learner.data.tables.files.cells import EXACT, Cells, Contents, of_numbers, of_places
-from learner.data.tables.files.notation import LossNote, Unclear, tidy
+from learner.data.tables.files.notation import LeftOutNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 
 START = b"PAR1"  # the first bytes of a Parquet file
@@ -208,7 +208,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
 
     contents = Contents([], [], [], mark=".")
     for name, kind in fields:
-        left_out = LossNote(f"{name}: {kind} is no single value in each row: left out", name)
+        left_out = LeftOutNote(f"{name}: {kind} is no single value in each row: left out", name)
         if pyarrow.types.is_nested(kind):
             contents.notes.append(left_out)
             continue
@@ -216,7 +216,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
             # `columns` is in reverse order, so `pop` gives the column of this field.
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
-            no_text = LossNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
+            no_text = LeftOutNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
             contents.notes.append(no_text if "binary" in str(kind) else left_out)
             continue
         if pyarrow.types.is_duration(kind):

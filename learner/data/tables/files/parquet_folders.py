@@ -21,7 +21,7 @@ from learner.data.tables.files import parquet, sizes
 from learner.data.tables.files.cells import Contents
 from learner.data.tables.files.notation import Unclear, named
 from learner.data.tables.files.packing import Packed
-from learner.job.data_sources import parquet_parts
+from learner.job.data_sources import parquet_files
 
 NO_VALUE = "__HIVE_DEFAULT_PARTITION__"  # the value in a folder's name that means "missing"
 INTEGER = re.compile(r"0|-?[1-9][0-9]{0,17}")
@@ -43,7 +43,7 @@ def read(folder: Path) -> Contents:
     for name, refusal in REFUSALS.items():
         if (folder / name).exists():
             raise Unclear(refusal)
-    paths = parquet_parts(folder)
+    paths = parquet_files(folder)
     if not paths:
         raise Unclear(
             Message(

@@ -54,7 +54,7 @@ from learner.data.tables.files.codebook import Codebook
 from learner.data.tables.files.headings import SubheadingsNote
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
-    LossNote,
+    LeftOutNote,
     Unclear,
     are_bands,
     as_plain_number,
@@ -98,7 +98,7 @@ class Table:
     folder: Path = Path()  # the folder of the file
     codebook: Codebook = field(default_factory=dict)
     # If this is only a sample of a long file: yields all its chunks.
-    parts: Callable[[], Iterator[Table]] | None = None
+    chunks: Callable[[], Iterator[Table]] | None = None
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
     # The version of the preparation that its spaced numbers or subheadings need; else 0.
@@ -136,13 +136,13 @@ class Table:
 
 
 def read(
-    source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_parts: bool = False
+    source: str, own: OwnTable | None = None, *, preparation: int = NEWEST, in_chunks: bool = False
 ) -> Table:
     """Read the table in a file, or in a folder of Parquet files. Raises Unclear, OSError.
 
     PATH#SHEET is one sheet of a workbook, and PATH#FILE is one file of a zip archive.
 
-    If `in_parts` is true and the file is a long text or Parquet file, the result is an evenly
+    If `in_chunks` is true and the file is a long text or Parquet file, the result is an evenly
     spaced sample, whose `parts` yields all chunks. The sample or a chunk may then have no rows.
     """
     own = own or OwnTable()
@@ -153,7 +153,7 @@ def read(
             contents.notes.insert(0, f"{packed.entry} of the archive")
         table = replace(_to_table(contents, own, preparation), folder=packed.path.absolute().parent)
         if (chunks := contents.chunks) is not None:
-            table.parts = lambda: map(table_of, chunks())
+            table.chunks = lambda: map(table_of, chunks())
         return table
 
     try:
@@ -161,7 +161,7 @@ def read(
             table = _to_table(parquet_folders.read(folder), own, preparation)
             return replace(table, folder=folder.absolute().parent)
         packed = packing.located(source)
-        return table_of(_contents(packed, own, preparation, in_parts))
+        return table_of(_contents(packed, own, preparation, in_chunks))
     except MemoryError:
         raise Unclear(Message("does not fit into the memory", sizes.SMALLER)) from None
 
@@ -392,7 +392,7 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
         is_left_out &= missing(column)
     if count := int(is_left_out.sum()):
         rows = f"{count} rows without any value are" if count > 1 else "a row without any value is"
-        notes.append(LossNote(f"{rows} left out ({table.places(is_left_out)})"))
+        notes.append(LeftOutNote(f"{rows} left out ({table.places(is_left_out)})"))
     # 2. Rows that repeat the header, as when several files were joined.
     if first_name in first_column.texts:
         repeated = first_column.rows_with([first_name])
@@ -400,7 +400,7 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
             repeated &= column.rows_with([other])
         if repeated.any():
             notes.append(
-                LossNote(
+                LeftOutNote(
                     f"the column names are repeated {repeated.sum()} times: left out"
                     f" ({table.places(repeated)})"
                 )
@@ -413,7 +413,7 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
         text = first_column.texts[first_column.places[last_kept_row]]
         if SUM.fullmatch(text) and (is_left_out[-1] or not has_later_chunk):
             line = table.places(table.rows == last_kept_row)
-            notes.append(LossNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
+            notes.append(LeftOutNote(f"the last row ({named([text])}) is a sum: left out ({line})"))
             is_left_out[last_kept_row] = True
     return is_left_out
 

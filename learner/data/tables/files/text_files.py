@@ -29,7 +29,7 @@ from gossipd.inputs.limits import amount
 from gossipd.messages import Message
 from learner.data.tables.files import sizes, text_lines
 from learner.data.tables.files.cells import EXACT, Cells, Contents
-from learner.data.tables.files.notation import SHOWN_LINES, LossNote, Unclear, tidy
+from learner.data.tables.files.notation import SHOWN_LINES, LeftOutNote, Unclear, tidy
 from learner.data.tables.files.packing import Packed
 from learner.data.tables.files.text_form import WINDOWS, Form, find_form
 from learner.errors import LearnerError
@@ -412,7 +412,7 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
-            notes.append(LossNote(f"line {line} is {note}" if line else note))
+            notes.append(LeftOutNote(f"line {line} is {note}" if line else note))
         return notes
     # Otherwise refuse the file, and name the most telling lines.
     telling = wrong or filled or [*range(len(rejected))]

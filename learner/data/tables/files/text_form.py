@@ -25,7 +25,7 @@ from learner.data.tables.files import sizes
 from learner.data.tables.files.headings import find_start
 from learner.data.tables.files.notation import (
     SHOWN_LINES,
-    LossNote,
+    LeftOutNote,
     Unclear,
     decimal_mark,
     in_lines,
@@ -309,7 +309,7 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     # always been read as rows, and stored jobs count them.
     if start.has_preamble and (count := footer_length(records)):
         lines = in_lines(below[-count:][:SHOWN_LINES], count)
-        notes.append(LossNote(f"what is below the table is left out ({lines})"))
+        notes.append(LeftOutNote(f"what is below the table is left out ({lines})"))
         del below[-count:]
     return SheetRows(start.names, tuple(below), tuple(notes))
 

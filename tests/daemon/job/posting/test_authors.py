@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from daemon.job.posting.authors import Authors, NotAnAuthor
+from daemon.job.posting.authors import Authors, MayNotSubmit
 from daemon.job.state.messages import JobOffer, Proof
 from overlay.membership.revocations import Revocations
 from overlay.membership.signatures import MemberSigner, NoSigner
@@ -73,7 +73,7 @@ def test_the_lowest_role_can_be_changed(authority, make):
 
 
 def test_submitting_without_permission_is_refused(authority, make):
-    with pytest.raises(NotAnAuthor, match="jobs are taken from founder or issuer here"):
+    with pytest.raises(MayNotSubmit, match="jobs are taken from founder or issuer here"):
         make(authority.member("member")).sign(1, TEXT)
 
 
@@ -110,7 +110,7 @@ def test_the_authors_certificate_may_expire_after_signing(authority, make, monke
     late = make(authority.member(), clock=lambda: time.time() + 3600)
     assert late.objection(offer) == ""
     monkeypatch.setattr("daemon.job.posting.authors.time.time", lambda: time.time_ns() / 1e9 + 3600)
-    with pytest.raises(NotAnAuthor, match="has expired"):
+    with pytest.raises(MayNotSubmit, match="has expired"):
         make(authority.member("issuer", lifetime_s=60)).sign(3, TEXT)
 
 

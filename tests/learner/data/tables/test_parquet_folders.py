@@ -45,7 +45,7 @@ def test_parts_of_spark_are_one_table(tmp_path):
     write(tmp_path / "part-00001.snappy.parquet", note=["late"], dose=[2.5], tags=[[3]])
     for name in ("_SUCCESS", ".part-00000.snappy.parquet.crc", "README.txt", "job.toml"):
         (tmp_path / name).touch()
-    table = read(str(tmp_path), in_parts=True)
+    table = read(str(tmp_path), in_chunks=True)
     assert table.columns["dose"].numbers.tolist() == [1, 2, 2.5]
     assert list(table.columns["note"]) == ["", "", "late"]
     assert table.notes[0].startswith("one table from 2 Parquet files: part-00000")
