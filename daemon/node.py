@@ -1,7 +1,7 @@
 """`Node` holds a running daemon's overlay, store, credentials and jobs, for the control API.
 
 A node can be restarted within the same process, for example to change its key or its network.
-`daemon.main` then builds a new node, which is its *successor*.
+`daemon.main` then builds a new node.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class Node:
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
         self.graph_lock = trio.Lock()  # one process at a time describes a graph
-        # What `daemon.main` does after this node has stopped: build a successor, and erase the data
+        # What `daemon.main` does after this node has stopped: build a new node, and erase the data
         # directory before that. If the erasure fails, it puts the reason into `erasure_failure`.
         self.wants_restart = False
         self.wants_erasure = False

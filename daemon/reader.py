@@ -342,7 +342,7 @@ def _stored_state(job: LocalJob) -> State:
     if not job.posted.job.trains:
         return State.FINISHED if job.extension.is_complete else State.STOPPED
     position = job.local.progress.position
-    # A finished run of a script has a stored outcome. For other runs, look at the stored events.
+    # A finished run of a script has a stored `Outcome`. For other runs, look at the stored events.
     outcome = outcome_of(job.local.store, job.run)
     if outcome is not None and outcome.round == position.round:
         return State.FINISHED_ALONE if outcome.is_alone else State.FINISHED

@@ -1,19 +1,19 @@
 """Detects that the data directory was set back, as by restoring a snapshot of a virtual machine.
 
 Theory of operation. Nothing in the directory itself can show such a restore. But the other members
-keep what this peer has signed, and return it on each new link. Such a signed message is a *word*:
-a job that this peer has submitted, or its notice on a binding topic
-(`daemon.job.posting.own_notices`). If the store does not know a word, the store must be older than
-that word. It is then treated like a restored backup (`daemon.storage.stale_state`).
+keep what this peer has signed, and return it on each new link. Such a signed message is a job that
+this peer has submitted, or its notice on a binding topic (`daemon.job.posting.own_notices`). If the
+store does not know one of them, the store must be older than that message. It is then treated like
+a restored backup (`daemon.storage.stale_state`).
 
-Many changes leave no such word: a ticket is used, a member is blocked, privacy budget is spent. And
-the notices about a run are deleted when that run is replaced. So each such change is followed by a
-*change mark*: a notice with a random text, which belongs to no run. It shows the others when
+Many changes leave no such message: a ticket is used, a member is blocked, privacy budget is spent.
+And the notices about a run are deleted when that run is replaced. So each such change is followed
+by a *change mark*: a notice with a random text, which belongs to no run. It shows the others when
 something has changed here, but not what.
 
 Rules kept here:
 - the jobs stop at once, even if the store cannot be written;
-- a word from before the last restore proves nothing new;
+- a signed message from before the last restore proves nothing new;
 - a change mark that cannot be sent yet is stored, and sent with the next link.
 """
 
@@ -59,7 +59,7 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Sends the change marks and handles unknown words, for all jobs of a peer.
+    """Sends the change marks and handles unknown signed messages, for all jobs of a peer.
 
     The jobs call it through the interface `Timeline`.
     """
@@ -120,7 +120,7 @@ class Snapshots:
             self.on_unknown_signature(notice.proof.at)
 
     def on_unknown_signature(self, signed_at: int) -> None:
-        """Treat this peer as restored, unless the word (signed at the Unix time `signed_at`) is
+        """Treat this peer as restored, unless the message (signed at the Unix time `signed_at`) is
         older than the last restore.
         """
         if signed_at <= max(stale_at(self._store), self._pending_restore_at):

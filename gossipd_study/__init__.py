@@ -11,13 +11,10 @@ Its modules run in different processes, and load only what that process may load
 - in the two programs: `commands` and `report`;
 - in all of them: `answer`, and the `questions` that the others ask a child process.
 
-The founder usually drafts and submits a study, and so is also its leader. A *repeat* is a further
-version with the same settings, and an *amendment* is one with others. The *analysis plan* says
-which statistics a study computes, and its *arms* are the values of the column that it compares. A
-figure is *withheld* if it would break the threshold for small cells, which the code calls `least`,
-`least_records` or `min_records`.
+The founder usually drafts and submits a study, and so is also its leader. The *analysis plan* says
+which statistics a study computes. A figure is *withheld* if it would break the threshold for small
+cells, which the code calls `least`, `least_records` or `min_records`.
 
-The *home page* lists all studies of a user. An *upload* is gossipd's copy of a file or folder that
-the owner has chosen on the page. A *doubt* is a question to the owner about a table's cells, such
-as whether 999 stands for a missing value.
+The *home page* lists all studies of a user. A *doubt* is a question to the owner about a table's
+cells, such as whether 999 stands for a missing value.
 """

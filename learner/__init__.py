@@ -4,7 +4,7 @@ Start reading at `worker`, and then at `learner` and `session`. This package kno
 network nor Trio. `job`, `metadata`, `programs`, `protocol`, `questions`, `sandbox` and `schema` are
 free of torch, because the daemon imports them; everything else may use torch.
 
-The daemon sends the learner *commands* (`protocol`). Other work that needs PyTorch is a *question*
+The daemon sends the learner commands (`protocol`). Other work that needs PyTorch is a *question*
 (`questions`), which a child process answers (`programs`).
 """
 

@@ -2,8 +2,8 @@
 
 The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
 
-A checkpoint's *meaning* describes the model's inputs and outputs. Its key FREEZING has the version
-of the rule that chose the frozen layers.
+In a checkpoint's meaning (`learner.session.files`), the key FREEZING has the version of the rule
+that chose the frozen layers.
 
 Rules kept here:
 - the newest intact checkpoint counts, and nothing in the run's folder changes;

@@ -1,7 +1,7 @@
 """Parse a TOML or JSON table into a frozen dataclass, strictly, and report every mistake at once.
 
-A *table* is a dictionary, and a *section* is a table within a table. A dataclass declares its
-fields with `setting`, `section` and `found`, and `parse` builds it from a table. `as_table` and
+Such a table is a dictionary, and a *section* is one within another. A dataclass declares its fields
+with `setting`, `section` and `found`, and `parse` builds it from a table. `as_table` and
 `commented_toml` go the other way.
 
 Rules kept here:

@@ -5,8 +5,7 @@ is empty if it does not. The texts that are shown come from `daemon.advice.conse
 
 Besides the job itself, an approval can cover three more things:
 - later versions of the job;
-- with secure aggregation (the key `sums`), the members that *count*: those among whom the owner
-  agrees to hide its update;
+- with secure aggregation (the key `sums`), the members that count towards the smallest group;
 - a lower threshold for small cells.
 """
 

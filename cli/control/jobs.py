@@ -1,8 +1,7 @@
 """The commands `gossipctl job` and `gossipctl data`.
 
-With `data share` and `data agree`, the owners agree on one *scale* (a typical value and a spread)
-for normalizing each numeric column. The figures that an owner shares are the rounded scales of its
-own data.
+With `data share` and `data agree`, the owners agree on one scale for each numeric column. The
+figures that an owner shares are the rounded scales of its own data.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The command `gossipctl privacy`, which shows what neighbours can learn about this peer's records.
 
-The *meter* is a membership inference attack that a peer runs on its own messages. The daemon counts
-ε for each run, and the owner may limit it over all jobs.
+The daemon counts ε for each run, and the owner may limit it over all jobs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Formats the tables of `gossipctl job runs`: all runs of scripts, or the owners of one run.
 
-A run is *incomplete* if an owner was missing from some of its rounds. A *score* is a metric of the
-final model on an owner's held-out records.
+A run is *incomplete* if an owner was missing from some of its rounds. The scores are the final
+model's metrics on an owner's held-out records.
 """
 
 from __future__ import annotations

@@ -2,7 +2,4 @@
 
 Start reading at `commands`, and then at `run`. `daemons` starts the real daemons. Only `comparison`
 needs none, because it uses the laboratory.
-
-The *consensus distance* says how far the peers' models are from their mean
-(`daemons.distance_of_exports`).
 """

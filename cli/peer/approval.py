@@ -4,9 +4,8 @@ A thread follows the daemon's events through the control API, like any client, a
 terminal in which the daemon was started. Without a terminal, or if the daemon runs in the
 background of one, the log says which command approves the job.
 
-With secure aggregation, the owner also approves the members that *count* towards the smallest sum
-group. A second thread asks about members that the job needs and that have joined after the
-approval.
+With secure aggregation, the owner also approves the members that count towards the smallest group.
+A second thread asks about members that the job needs and that have joined after the approval.
 """
 
 from __future__ import annotations

@@ -6,5 +6,5 @@ reads before an approval.
 
 `job.local.progress` has the state of a job's training, and
 `progress.leader_name` is the leader's name, or '' if this peer is the leader. A member entry has
-`learner` set if that member trains. A *collapse* is a sudden, large drop of the model's metrics.
+`learner` set if that member trains. `daemon.job.monitors.collapse` says what a collapse is.
 """

@@ -1,7 +1,7 @@
 """The doctor's findings on why this peer cannot open the links that it needs.
 
-The *target* of a dial is a member's id, or a bare address such as a *seed*, through which a peer
-joins the network.
+The *target* of a dial is a member's id, or a bare address such as one through which this peer joins
+the network.
 """
 
 from __future__ import annotations

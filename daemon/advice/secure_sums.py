@@ -2,12 +2,10 @@
 
 The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor all show
 these same sentences. `daemon.job.posting.approval_keeper` has the rules behind them:
-- a member *counts* if this peer's owner has approved it. The *smallest group* is the number of such
-  members that a sum needs, which is the job's `peers_needed`;
-- if the owner was not asked, the approval is *open* until the first sum, and members that arrive
+- the smallest group is the job's `peers_needed`;
+- if the owner was not asked, the approval stays open until the first sum, so members that arrive
   still count;
-- an update *repeats* if each round covers about all records, so that training again gives the same
-  values. Two sums that differ by one member then reveal that member's update;
+- an update repeats if each round covers about all records;
 - a member has *departed* if it was in the last sum of such a job, and cannot be in the next.
 """
 

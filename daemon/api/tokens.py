@@ -1,7 +1,7 @@
 """The control API's methods that issue, list and revoke named tokens.
 
-A *named token* is a bearer token for the API's TCP port that belongs to one person. The audit log
-records that person's name with each call, and the token can be revoked on its own.
+With each call, the audit log records to whom the token belongs. Each token can be revoked on its
+own.
 """
 
 from __future__ import annotations

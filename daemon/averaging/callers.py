@@ -13,9 +13,9 @@ without masks. The effect `GiveUp` ends an attempt. The event `TakesPart` says w
 are to wait for this peer.
 
 There is a shortcut. A call that expects only the kept group sends one note to each member: its
-*offer* to sum with that group again (`AverageAgain`). A member that has the offers of all begins
-the sum. Anything else withdraws the offer and begins the agreement: another caller, a changed link,
-or the end of the *grace period*, for which a call waits for further callers.
+offer (`AverageAgain`). A member that has the offers of all begins the sum. Anything else withdraws
+the offer and begins the agreement: another caller, a changed link, or the end of the *grace
+period*, for which a call waits for further callers.
 
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;

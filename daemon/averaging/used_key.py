@@ -1,8 +1,8 @@
 """What a peer remembers about a key between two calls.
 
 A call waits only for the kept group, and for the members that have called since. If no other member
-has called, the members skip the usual agreement on a group: each only sends an *offer* to sum with
-the kept group again. `callers` runs both the agreement and this shortcut.
+has called, the members skip the usual agreement on a group: each only sends an offer. `callers`
+runs both the agreement and this shortcut.
 """
 
 from __future__ import annotations

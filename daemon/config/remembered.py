@@ -5,8 +5,8 @@ Two things are remembered: where the configuration file is, and the settings tha
 of a single start, such as addresses, tickets and commands, are not stored. They may be wrong after
 a restore from a backup, and may contain secrets.
 
-An *upload* is a data file that the owner has chosen on the page. In the helper functions, `written`
-are the settings in the configuration file, and `kept` are the remembered settings that still apply.
+In the helper functions, `written` are the settings in the configuration file, and `kept` are the
+remembered settings that still apply.
 
 Rules kept here:
 - a flag, an environment variable or a file that is named at this start overrides what is

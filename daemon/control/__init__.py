@@ -4,6 +4,6 @@ Start reading at `app`, which routes each request, and at `jsonrpc`. This packag
 API's methods, which are in `daemon.api`.
 
 The API has a Unix socket (the *control socket*), and optionally a TCP port. The port has two
-*shared tokens* (admin and read-only), and can have *named tokens*, one for each person. Hypercorn
-is the HTTP server, and `scope`, `receive` and `send` are the arguments of an ASGI application.
+*shared tokens* (admin and read-only), and can have named tokens. Hypercorn is the HTTP server, and
+`scope`, `receive` and `send` are the arguments of an ASGI application.
 """

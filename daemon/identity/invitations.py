@@ -9,8 +9,7 @@ Rules kept here:
 - a use is stored before the certificate is given. The same key may ask again if the answer was
   lost, which counts as no further use;
 - tickets that were used up or have expired are remembered, so that the refusal can say why;
-- the holder of a valid ticket may see the jobs before it joins (a *preview*), which counts as no
-  use.
+- the holder of a valid ticket may see the jobs before it joins (`preview`), which counts as no use.
 """
 
 from __future__ import annotations
@@ -84,7 +83,7 @@ class SiteRegister(Protocol):
 
 
 class Registrar:
-    """Makes, checks and cancels this member's tickets (`overlay.enrolment.Registrar`)."""
+    """Makes, checks and cancels this member's tickets (`overlay.enrolment.protocol.Registrar`)."""
 
     def __init__(
         self,

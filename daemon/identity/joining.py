@@ -4,8 +4,8 @@ There are three cases: it is a member already, it redeems a ticket for a certifi
 new network and certifies itself.
 
 Rules kept here:
-- without a certificate there are no links, except *plain* (unencrypted) links on loopback with
-  `overlay.insecure`. A data directory cannot change between the two kinds of network;
+- without a certificate there are no links, except plain links on loopback with `overlay.insecure`.
+  A data directory cannot change between the two kinds of network;
 - after a ticket was redeemed, only its addresses are used, so the same command line works for later
   starts;
 - while a member answers that the ticket's issuer is offline, the peer keeps trying until the ticket

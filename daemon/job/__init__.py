@@ -3,7 +3,6 @@
 Nothing here knows the node, its API or other jobs. Start reading at `local_job`, and then at
 `round.rounds`.
 
-The *supervisor* (`training.supervisor`) starts and restarts the learner. An *order* is a command to
-all peers, such as to pause, from a member that may submit jobs. A neighbour *greets* this peer with
-its first `TrainState` on a link.
+The *supervisor* (`training.supervisor`) starts and restarts the learner. A neighbour *greets* this
+peer with its first `TrainState` on a link.
 """

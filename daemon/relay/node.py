@@ -27,8 +27,8 @@ WARNINGS = ("certificate.not_renewed", "peer.incompatible")
 
 
 class NoRegistrar:
-    """A relay's stand-in for `overlay.enrolment.Registrar`, which admits new members. It gives the
-    certificate of the network's `authority`, and refuses all other requests.
+    """A relay's stand-in for `overlay.enrolment.protocol.Registrar`, which admits new members. It
+    gives the certificate of the network's `authority`, and refuses all other requests.
     """
 
     def __init__(self, authority: bytes) -> None:

@@ -1,8 +1,8 @@
 """Finds out whose data are in a run's model, for the status, the report and exported models.
 
 A `Contributor` is one site's contribution in the provenance (`daemon.job.provenance.statements`). A
-*gap* is a reason why the provenance may not name all contributors. A member is reported as left out
-only if no gap could hide its contribution, which `unrecorded(gaps)` tells.
+member is reported as left out only if no gap in the provenance (`GAPS`) could hide its
+contribution, which `unrecorded(gaps)` tells.
 """
 
 from __future__ import annotations

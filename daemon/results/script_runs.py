@@ -1,8 +1,8 @@
 """Describes the runs of a job's scripts, so that the owner can compare them in a table.
 
-A *row* of the table is one run, with its versions from the oldest to the newest. It has several if
-it was interrupted and submitted again. `posted.run` and the arguments `run: str` hold a version's
-id. A run's `owners` are the members that trained it, or were expected to.
+A row of the table is one run, with its versions from the oldest to the newest. It has several if it
+was interrupted and submitted again. `posted.run` and the arguments `run: str` hold a version's id.
+A run's `owners` are the members that trained it, or were expected to.
 
 The descriptions come from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds. Earlier releases kept no such

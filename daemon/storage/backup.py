@@ -1,4 +1,4 @@
-"""Writes a backup (a *copy*) of a data directory as a tar file, and restores such a copy.
+"""Backs up a data directory: writes a copy of it as a tar file, and restores such a copy.
 
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never

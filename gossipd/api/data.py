@@ -1,8 +1,7 @@
 """The result types of `data.*`, with which owners agree on how numeric columns are standardized.
 
-A column's *scale* is the mean and the spread with which its numbers are standardized. All peers
-must use the scales that the job states. Owners can share the scales of their own data, so that the
-job's scales can be made to fit the data of all owners.
+All peers must use the scales that the job states. Owners can share the scales of their own data, so
+that the job's scales can be made to fit the data of all owners.
 """
 
 from collections.abc import Mapping, Sequence

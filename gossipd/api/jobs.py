@@ -1,7 +1,4 @@
-"""The result types of the methods that list, submit and control jobs.
-
-An *order* pauses, stops, removes or resumes a job at all peers.
-"""
+"""The result types of the methods that list, submit and control jobs."""
 
 from typing import Annotated, NotRequired, TypedDict
 
@@ -69,7 +66,7 @@ class JobList(TypedDict):
 
 
 class SubmittedJob(JobVersion):
-    """A version that was sent to the network, with what its author should know."""
+    """A version that was sent to the network, with what the leader should know."""
 
     withdrawal: NotRequired[Annotated[str, "says that this peer stays withdrawn"]]
     approval: NotRequired[Annotated[str, "why this peer's owner has to approve the run too"]]

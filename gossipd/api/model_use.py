@@ -1,7 +1,7 @@
 """The types of the methods that use a trained model's file, without joining a network.
 
 These methods describe the model, predict for one record, or validate the model on records whose
-outcome is known. A model's *answer* is its prediction.
+outcome is known.
 """
 
 from typing import Annotated, Literal, TypedDict

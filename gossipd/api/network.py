@@ -1,7 +1,4 @@
-"""The result types of `overlay.*` and `network.*`: members, graphs, tickets and keys.
-
-In a network of *plain* links, members use no certificates.
-"""
+"""The result types of `overlay.*` and `network.*`: members, graphs, tickets and keys."""
 
 from typing import Annotated, NotRequired, TypedDict
 

@@ -4,9 +4,8 @@ The methods `steps.*` return them to the page. They also show how data fit a tra
 (`gossipd.api.model_use`). They quote cells of the owner's table, so they are shown only to that
 owner, and never sent to other peers.
 
-A column's *kind* says how its cells are read, for example as a number or as a category. A matching
-maps, for example, the heading "Sex" to the name "sex", and the cell "F" to the value "female". An
-*amendment* is a new version of a study.
+A matching maps, for example, the heading "Sex" to the name "sex", and the cell "F" to the value
+"female".
 """
 
 from typing import Annotated, NotRequired, TypedDict

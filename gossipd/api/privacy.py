@@ -1,7 +1,7 @@
 """The result types of `privacy.*`: what this peer has sent, what that reveals, and its limits.
 
-With differential privacy, each training step raises ε. The *account* is the daemon's count of what
-was spent in this way.
+With differential privacy, each training step raises ε. The daemon's privacy account counts what was
+spent in this way.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,7 +1,6 @@
 """The types for the regression that a study fits on the records of all its sites.
 
-A term is one coefficient. An *arm* is the records with one value of the compared column, such as
-one treatment. Results that gossipd 0.3.0 has computed lack the optional keys.
+A term is one coefficient. Results that gossipd 0.3.0 has computed lack the optional keys.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -42,6 +42,6 @@ class ExpectedScript(TypedDict):
 
 
 class ReportedMetrics(TypedDict):
-    """What was entered into a finished run's record."""
+    """What was entered into a finished run's results."""
 
     names: Annotated[list[str], "the metrics that had no value of the final model before"]

@@ -1,6 +1,6 @@
 """The result types of `job.results` and `job.total`: what all sites of a study compute together.
 
-Each site adds its *term* to a total. *Pooled* means over the records of all sites.
+*Pooled* means over the records of all sites.
 """
 
 from typing import Annotated, NotRequired, TypedDict

@@ -1,8 +1,8 @@
 """Predicts with a model from `gossipctl model export`: the `Model` that `gossipd.load` returns.
 
 The file is plain safetensors, with the weights under the names of the module's state_dict. Its
-metadata entry `gossipd.inputs` holds the model's facts as JSON. An *answer* is the prediction for a
-record, as numbers by name.
+metadata entry `gossipd.inputs` holds the model's facts as JSON. The answer for a record is a set of
+named numbers.
 
 No module that a file names is imported, except for the networks of gossipd and torchvision. Code
 inside a file is never run.

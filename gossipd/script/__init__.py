@@ -16,6 +16,6 @@ Start reading at `turns.turn_state` and `turns.handover`. The subjects are:
 - `terminal`: messages for the owner.
 
 An *attachment* is one connection to the learner, with its segments. After a turn, a *snapshot*
-copies the script's weights there, as one flat float32 *vector*. With torch.distributed, a script
-has several processes (`Ranks`). Only the *first process*, rank 0, is connected and has the vector.
+copies the script's weights there, as one flat vector. With torch.distributed, a script has several
+processes (`Ranks`). Only the *first process*, rank 0, is connected and has the vector.
 """

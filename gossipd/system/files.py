@@ -1,6 +1,7 @@
 """Writes, replaces, removes, links and opens files in the same way on Linux, macOS and Windows.
 
-A *whole* write is atomic: a reader sees the old contents or the new contents, never a part.
+`write_whole`, `whole_file` and `whole_path` write atomically: a reader sees the old contents or the
+new contents, never a part.
 
 Windows cannot replace or remove a file that a program has open or mapped. Virus scanners and
 readers keep files open for moments, so these functions retry on Windows. A caller must close its

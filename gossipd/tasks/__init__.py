@@ -1,14 +1,12 @@
-"""The *tasks*: the kinds of target that a model can predict. A job names one in `data.target`.
+"""The tasks: the kinds of target that a model can predict. A job names one in `data.target`.
 
 Start reading at `task`. Each task has one file here, and one entry in TASKS. Other code calls the
 methods of `Task`, and never compares a task's name. `scoring` computes a model's figures: its loss,
 its accuracy, and those in `metrics`. `gossipctl` and the daemon import this package too, so PyTorch
 is imported only inside the methods that compute.
 
-- An *answer* is a prediction as the user sees it, such as a probability or a number in its unit. A
-  *truth* is a record's target as the user sees it.
-- The *event* is the positive one of two classes, to which sensitivity and a threshold refer. In
-  survival analysis, it is what the model predicts the time to.
+- A *truth* is a record's target as the user sees it, like a model's answer.
+- Of two classes, sensitivity and a threshold refer to the event.
 - A survival model's *score* is its output: the logarithm of a record's hazard, up to a constant.
 - `groups` are always groups of records, and `least` is the threshold for small cells.
 """

@@ -1,10 +1,10 @@
 """Computes the metrics of classification, such as AUROC, F1 and the Brier score, with numpy.
 
 Each output is treated as a yes/no *question* about a record: is the record of this class, or does
-this label apply? Two classes make only one question, about the second class. An *event* is a record
-whose true answer is yes. With several questions, a metric is the mean over the questions for which
-it is defined ("macro" average), and NaN if it is defined for no question. The definitions are
-scikit-learn's.
+this label apply? Two classes make only one question, about the second class. The events are the
+records whose true answer is yes. With several questions, a metric is the mean over the questions
+for which it is defined ("macro" average), and NaN if it is defined for no question. The definitions
+are scikit-learn's.
 """
 
 from __future__ import annotations

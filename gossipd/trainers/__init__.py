@@ -1,4 +1,5 @@
 """What the callbacks for Hugging Face, Lightning and Ignite share. Start reading at `run`.
 
-A *trainer* is the training loop of such a library. This folder imports none of these libraries.
+In this folder, the trainer is always such a library's own training loop. The folder imports none of
+these libraries.
 """

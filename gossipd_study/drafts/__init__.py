@@ -9,14 +9,13 @@ Where to begin reading:
 All members read the job, so each figure in it must rest on at least `least` records.
 
 A job describes each column with a `Column` (`learner.job.columns` explains its keys):
-- Its *kind* says how it is read: number, date, yes/no, category, text or picture. The model does
-  not read the kinds "group" (the id of a group of records) and "left out".
-- Its *scale* is `typical` and `spread`, the rounded mean and standard deviation. A *measurement* is
-  a number or date with more than two values.
+- Its kind is number, date, yes/no, category, text or picture. The model does not read the kinds
+  "group" (the id of a group of records) and "left out".
+- Its scale is `typical` and `spread`, the rounded mean and standard deviation. A *measurement* is a
+  number or date with more than two values.
 - A *value* is the job's, such as "female". An owner's cells have a *text* or *word* for it, such as
-  "F". A value's *share* is the fraction of rows that have it.
-- A *codebook* is an owner's documentation of the columns. It gives each *code* in the cells, such
-  as 2, a *label*, such as "dead".
+  "F". Its *share of the rows* is the fraction that has it.
+- A codebook gives each *code* in the cells, such as 2, a *label*, such as "dead".
 
 Names that many modules use:
 - A `Draft` is one proposed column, with remarks for the founder. `drafts` has them by their names

@@ -3,8 +3,8 @@
 All members read the job. So the brightness is rounded, and neither it nor a CT window is taken
 from fewer pictures, or DICOM patients, than the owner allows.
 
-*White* is the pixel value that is read as full brightness, such as 4095 for 12 bits; 0 leaves that
-to the file's format. A *survey* measures the brightness of a sample of the pictures.
+A white of 0 leaves that value to the file's format. A *survey* measures the brightness of a sample
+of the pictures.
 """
 
 from __future__ import annotations

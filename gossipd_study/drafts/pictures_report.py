@@ -105,7 +105,7 @@ def first_unreadable(files: Sequence[Path]) -> Message:
 
 
 def add_skipped(account: Account, contents: folders.Contents, folder: Path) -> None:
-    """Add the files, links and sub-folders that are not used, or used only in part."""
+    """Add the files, symbolic links and sub-folders that are not used, or used only in part."""
     for entry_type, fate, reason, count in contents.left_out.reasons(folder):
         kind = Lost.UNREAD if fate == IN_PART else Lost.FILES
         name = "" if entry_type == FILE else f"{entry_type}s"

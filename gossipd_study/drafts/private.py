@@ -6,9 +6,9 @@ the plain mean of the sites' models is a step on the pooled records: each record
 site tells its size, and all sites add the same noise, however small they are.
 
 Rules kept here:
-- DP-SGD's clip, the learning rate and the *penalty* (the L2 weight decay times the training rows)
-  follow from ε and from what the job says anyway: its columns, rows and owners. They tell nothing
-  more about the founder's records;
+- DP-SGD's clip, the learning rate and `optimizer.penalty` (the L2 weight decay times the training
+  rows) follow from ε and from what the job says anyway: its columns, rows and owners. They tell
+  nothing more about the founder's records;
 - the founder's own outcomes decide only about a warning, which is not written into the job.
 
 `python -m benchmarks.private_tables` measures the result.

@@ -170,7 +170,7 @@ def plots(facts: Facts) -> list[Block]:
 
 
 def _merge_small_bins(bins: Sequence[CalibrationBin]) -> list[dict[str, float]]:
-    """Merge neighbouring calibration bins until each has MIN_BIN_RECORDS records.
+    """Join neighbouring calibration bins until each has MIN_BIN_RECORDS records.
 
     The observed share of a single record is 0 or 1, however good the model is."""
     merged = []

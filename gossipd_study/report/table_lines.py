@@ -6,9 +6,9 @@
         2           93 (32.1)   *           *
       3            174 (60.0)   78 (56.5)   96 (63.2)
 
-Lines with withheld counts are *merged*: their sum is printed, and below it what may be shown of
-each. Bands of a scale, such as age ranges, are merged only if they are next to each other. All
-percentages of a column have the same kind of denominator.
+Lines with withheld counts are merged into a pool: their sum is printed, and below it what may be
+shown of each. Bands of a scale, such as age ranges, are merged only if they are next to each other.
+All percentages of a column have the same kind of denominator.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Lays out a study's Table 1, from the JSON form of `answer.descriptions.TableOne`.
 
-The table has a column for each *group*: all records, and then each outcome or each arm. Every
-column of the data becomes a row with its name, and indented rows below it:
+The table has a column for each of its groups. Every column of the data becomes a row with its name,
+and indented rows below it:
 
     characteristic    all          ill: no     ill: yes    p      test
     ward, n (%)                                            0.20   chi-squared test

@@ -1,6 +1,5 @@
 """What child processes do with trained models: predict, compare and validate.
 
 Start reading at `prediction`, `comparison` or `validation`. New records are read and answered in
-batches, each a *portion* (`portion.Portion`). A record's *right answer* is its known outcome. A
-model's *facts* are what its exported file says about it.
+batches, each a *portion* (`portion.Portion`). A record's *right answer* is its known outcome.
 """

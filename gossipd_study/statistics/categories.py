@@ -37,7 +37,7 @@ def with_common_levels(
 ) -> Computation[Rows]:
     """Recode the rows so that each categorical input has the same levels at all sites.
 
-    A warning in `notes` names the columns in which that has merged values."""
+    A warning in `notes` names the columns in which that has combined values."""
     compared = analysis.settings.compare
     categorical = []
     for name, variable in rows.variables.items():

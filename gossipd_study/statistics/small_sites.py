@@ -1,8 +1,8 @@
 """Decides which sites share an intercept, and which add only zeros to a regression.
 
 With an intercept of its own, or as a stratum of Cox's regression, a site compares its rows only
-with each other. If they all have the same outcome, it is *idle*: it adds zeros, which the masks of
-three contributing sites hide. The estimates are still those of the pooled rows.
+with each other. If they all have the same outcome, it is an *idle site*: it adds zeros, which the
+masks of three contributing sites hide. The estimates are still those of the pooled rows.
 
 A shared intercept puts the plain sums of its sites into the totals, so a large site could subtract
 its own and read those of a single small one. Sites therefore share one only in two cases:

@@ -1,7 +1,7 @@
 """Decides which counts of a column's table are withheld, and which of its lines are merged.
 
-The table counts its lines in all rows, and in *groups* of rows such as the arms, whose sizes are
-known.
+The table counts its lines in all rows, and in the groups of Table 1, such as the arms, whose sizes
+are known.
 
 The rule: no exposed count is printed, or follows by subtraction from what is printed. A set of
 patients whose size is withheld is not divided further, because even an empty part would tell
@@ -11,9 +11,9 @@ have any value has no counts by group.
 No more is withheld than this needs. The sites get there in two steps, for all rows and then for
 the groups:
 
-1. *Merge* each exposed line with others until their sum is not exposed. That sum is printed. A step
-   of a scale (see `answer.bands`) takes in only the steps next to it, so a column can have several
-   pools. Other lines join a step only if they are not enough for each other.
+1. Merge each exposed line with other lines until their sum is not exposed. That sum is printed. A
+   step of a scale (see `answer.bands`) takes in only the steps next to it, so a column can have
+   several pools. Other lines join a step only if they are not enough for each other.
 2. *Release* the cells of each pool one by one, as long as the rule holds.
 
 Sites of 0.3.0 and 0.4.0 know only the first step, with one pool a column (see `pooling`).

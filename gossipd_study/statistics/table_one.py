@@ -1,8 +1,8 @@
 """Computes Table 1: a description of each column over all sites.
 
-The table has a *group* for all rows, and then one for each outcome, or each arm. A categorical
-column gets the counts of its levels in each group, and a numeric one its mean, deviation and
-quartiles. A test says whether these groups differ.
+The table has a group for all rows, and then one for each outcome, or each arm. A categorical column
+gets the counts of its levels in each group, and a numeric one its mean, deviation and quartiles. A
+test says whether these groups differ.
 
 A figure is withheld if it is about fewer than `min_records` patients, or if such a figure would
 follow from it. So the counts come first, and the sites then sum only those numbers whose summary

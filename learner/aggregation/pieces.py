@@ -1,4 +1,4 @@
-"""Lazy vectors, whose values are computed in short slices (*pieces*) when they are read.
+"""Lazy vectors, whose values are computed in pieces when they are read.
 
 In a round, the learner decodes the neighbours' messages, averages them, and writes the result into
 the model. With lazy vectors, it does all three steps on one piece while that is in the processor's

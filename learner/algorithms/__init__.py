@@ -3,10 +3,10 @@
 Start reading at `base`, which defines the interface. docs/programming/algorithms.md compares the
 algorithms, and `learner.job.algorithms` lists their traits. A job may also name a user's class.
 
-The *trainer* holds the models and computes their gradients. An algorithm's *memory* is a dictionary
-of the tensors that it keeps between calls, such as a momentum. `settings` is the whole job.
-*Averaged buffers* are tensors such as BatchNorm statistics, which are mixed but not trained. A
-`Vector` is a tensor, or computes each *piece* (a short slice) on demand, which saves memory.
+An algorithm's *memory* is a dictionary of the tensors that it keeps between calls, such as a
+momentum. `settings` is the whole job. *Averaged buffers* are tensors such as BatchNorm statistics,
+which are mixed but not trained. A `Vector` is a tensor, or computes each piece on demand, which
+saves memory.
 
 In the formulas, x is the model, g its gradient, and η the learning rate; ⁺ marks the next round's
 value. W is the mixing matrix, so Wx is each peer's weighted average with its partners. In shapes, n

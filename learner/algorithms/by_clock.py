@@ -1,8 +1,8 @@
 """Runs the built-in trainer's rounds by the clock (`training.round_s`), for one peer.
 
-A fast peer takes more local steps in a round than a slow peer. So each peer scales its update as if
-all had taken the same *effective* number of steps (`learner.job.pace`). A part of this scaling is
-done in advance, by a factor of the learning rate (`lr_share`).
+A fast peer takes more local steps in a round than a slow peer. So each peer scales its update to
+the effective steps (`learner.job.pace`). A part of this scaling is done in advance, by a factor of
+the learning rate (`lr_share`).
 
 Rules kept here:
 - a round has at least one step, and takes a further step if that is expected to end in time;

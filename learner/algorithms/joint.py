@@ -2,7 +2,7 @@
 
 Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
 reference r is z plus `scaffold`'s lookahead, which all members compute alike, so it costs no bytes.
-A member with the model x and the *remainder* e sends a compressed change q ≈ x + e − r. Then:
+A member with the model x and the remainder e sends a compressed change q ≈ x + e − r. Then:
 - e ← x + e − r − q
 - x, z ← r + mean q
 

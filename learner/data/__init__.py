@@ -5,9 +5,8 @@ Start at `dataset`, then read `loading` and `sources`. The folders `disk` and `t
 
 Terms, also of these folders:
 - A *source* says where the data are, such as `csv:PATH`. It may have its own test set.
-- A *sample* is a record as the model gets it: inputs x and a target y.
 - A *reader* stands in for a tensor that is too large for memory, and reads samples on demand.
-- A *group* is always a group of records, and a *note* is a remark or warning for the owner.
+- A group is always a group of records, and a note is always a remark or warning for the owner.
 - A *partition* divides one data set into parts, to simulate non-IID data.
 - `own` has the owner's private settings for reading the data (`OwnTable`).
 

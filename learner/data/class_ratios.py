@@ -163,7 +163,7 @@ def _move_excess(raised: numpy.ndarray, raisable: numpy.ndarray, room: Counts) -
     for label in numpy.flatnonzero(raised.sum(0) > room).tolist():
         while int(raised[:, label].sum()) > room[label]:
             path = _path_to_room(raised, raisable, room, label)
-            # At each link of the path, one part rounds the class `full` down and the class `free`
+            # At each edge of the path, one part rounds the class `full` down and the class `free`
             # up. So every part keeps its size. In total, the first class of the path gives up one
             # sample, and the last class takes one.
             for full, free in pairwise(path):

@@ -4,7 +4,7 @@ Rules kept here:
 - each record is in a batch with the same probability, independently of all others. So a batch may
   be empty;
 - the batches are never stored, so a resumed learner draws other batches;
-- on a live peer, each record of each batch gets a new *secret*: a random number that seeds its data
+- on a real peer, each record of each batch gets a new *secret*: a random number that seeds its data
   augmentation.
 """
 

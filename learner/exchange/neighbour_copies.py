@@ -1,6 +1,6 @@
 """Compressed gossip for peers that mix only with their neighbours, and so keep no joint model.
 
-Theory of operation. A peer and all its neighbours keep a *copy* of that peer's weights. The peer's
+Theory of operation. A peer and all its neighbours keep a copy of that peer's weights. The peer's
 message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
 adds to its model the mean of all copies, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So
 what compression has left out is sent later, and the mean of all models is preserved. The rest of

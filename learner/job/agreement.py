@@ -1,8 +1,8 @@
 """Which members keep the joint model when their digests differ, and how the others get it back.
 
-Theory of operation. The largest group of members with one digest are the *holders*. They go on with
+Theory of operation. The largest group of members with one digest are the holders. They go on with
 compressed messages. Any other member *sits out*: it trains, and exchanges nothing. Once the states
-of all holders name it as a partner, it is an *entrant*. It fetches the joint state from one holder,
+of all holders name it as a partner, it is an entrant. It fetches the joint state from one holder,
 and sends changes of that. The holders wait for its message, so their state stays the same however
 long the download takes.
 

@@ -1,7 +1,6 @@
 """Checks a job's partition, its metrics, and its settings for a script or other code from outside.
 
-These checks need no data. The *task* (`data.target`) is the kind of prediction, such as
-classification or survival.
+These checks need no data.
 """
 
 from __future__ import annotations

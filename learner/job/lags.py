@@ -2,8 +2,8 @@
 
 Theory of operation. An idle peer's message lacks the newest training steps, so averaging with it
 undoes a part of these steps. But giving it the weight zero would disconnect a graph such as a ring.
-So each peer announces its lag. It is 0 at an *active* peer, which takes steps. At an idle peer, it
-becomes the number of edges to the nearest active peer. Then:
+So each peer announces its lag. It is 0 at an active peer. At an idle peer, it becomes the number of
+edges to the nearest active peer. Then:
 
 - a peer takes the mean of the messages with the smallest lag. At an idle peer, these are messages
   of other peers;

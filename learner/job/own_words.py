@@ -1,7 +1,7 @@
 """Handles an owner's own spellings of the values in one table column (its entry in `data.values`).
 
 The job lists the values of a column, such as "female" and "male". An owner's table may use other
-*words* for them. The entry maps each value of the job to one word, or to a list of words:
+words for them. The entry maps each value of the job to one word, or to a list of words:
 {"female": "F", "male": ["M", "man"]}. A cell with the job's own spelling needs no entry. In a
 numeric column, {"91": "300"} means that 300 in the table is read as 91.
 

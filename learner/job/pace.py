@@ -1,10 +1,10 @@
 """Balances peers of different speeds in rounds by the clock (`training.round_s`).
 
 Theory of operation. A peer that takes more steps than others would pull the joint model towards its
-own data. So each peer scales its update as if it had taken the same number of steps, the *effective
-steps* (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). There is no server to choose that
-number: each peer announces its *pace*, its steps in a round, to all members, and each peer computes
-the number from all paces.
+own data. So each peer scales its update as if it had taken the same number of steps, the effective
+steps (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). There is no server to choose that
+number: each peer announces its pace to all members, and each peer computes the number from all
+paces.
 
 Scaling afterwards assumes that the update is proportional to the steps, which holds only for small
 learning rates. So a peer does as much of the scaling as it can by adjusting its learning rate

@@ -1,7 +1,5 @@
 """Checks which jobs can have `privacy.secure_aggregation`, and sets their smallest group.
 
-The *smallest group* (`training.min_peers`) is the fewest members whose updates may be in one sum.
-
 Rules kept here:
 - gossipd fills in the settings that a job leaves out: the graph when the job is read, and
   `gossip.wire` and `training.min_peers` when it is submitted;

@@ -1,7 +1,7 @@
 """Weights the peers so that each record counts the same (`algorithm.weighting = "samples"`).
 
-A peer's *size* is its number of training records. This module also decides how exactly a peer
-reports its size, and how far the others believe that claim.
+This module also decides how exactly a peer reports its size, and how far the others believe that
+claim.
 
 Theory of operation. Peer i has n_i records, and v_i is the sum over i and its partners. Peer i
 gives j's model the weight W_ij = n_j / max(v_i, v_j). These are the Metropolis–Hastings weights for

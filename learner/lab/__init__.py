@@ -17,8 +17,7 @@ Start reading at `run`, and then at `rounds`. These terms are the laboratory's o
 - *liars* are the Byzantine peers. *Added* liars are outside the graph, as further neighbours of
   every honest peer;
 - a *peer batch* is one algorithm object with its trainer. Either one computes all peers at once, or
-  each peer has its own;
-- a peer's *size* is its number of training records, which the code also calls *samples*.
+  each peer has its own.
 """
 
 from learner.lab.conditions import Conditions

@@ -4,7 +4,7 @@ The n clients use the same trainers as the peers of a gossip run.
 
 Rules kept here:
 - in each round a random fraction of the clients trains the server's model. Some of them drop out,
-  and the others *answer*;
+  and the others answer;
 - clients start each round with a fresh optimizer; the job's `algorithm` and `gossip` do not count;
 - the server's model becomes the average of the clients' models, weighted by their samples;
 - if fewer clients than the threshold answer, the server's model does not change.

@@ -1,6 +1,6 @@
 """Simulates Byzantine peers: which peers attack, and what the honest peers receive from them.
 
-An attacker sends forged messages (`learner.attacks`) to its honest neighbours, the *victims*.
+An attacker sends forged messages (`learner.attacks`) to its honest neighbours, its victims.
 
 Rules kept here:
 - an attacker knows all honest messages of the round before it sends its own (the worst case);

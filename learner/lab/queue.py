@@ -1,6 +1,6 @@
 """Runs many tasks in parallel, in processes on this machine or on a Ray cluster.
 
-A *task* is a function with its arguments, usually one run of an experiment file.
+Each task of the queue is a function with its arguments, usually one run of an experiment file.
 
 Rules kept here:
 - each result is yielded as soon as its task ends, so that the caller can store it;

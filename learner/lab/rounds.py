@@ -2,8 +2,8 @@
 
 `round_of(batch)` has the two verbs of a peer batch: `snapshot` trains and returns the messages, and
 `apply` updates the models from the mixed messages. Some compressions, such as top-k, send only the
-largest changes. The receivers add them to their *public copy* of the sender's message, and mix
-these copies.
+largest changes. The receivers add them to their public copy of the sender's message, and mix these
+copies.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all

@@ -1,7 +1,7 @@
 """Runs a job in the laboratory with a script.
 
 Each simulated owner has its own process of the script (`learner.lab.scripts`). Before the run, the
-first owner's script reports its run length and its abilities in a *proposal*, from which the job is
+first owner's script reports its run length and its abilities in a proposal, from which the job is
 completed.
 
 | kind | what the owners do |

@@ -1,8 +1,6 @@
 """Simulates what peers announce to each other: their sizes and their paces.
 
-A peer's *pace* is the number of steps that it takes in a round by the clock. From all paces follow
-the *effective steps*, to which every peer scales its update. The arithmetic is in
-`learner.job.sizes` and `learner.job.pace`.
+The arithmetic is in `learner.job.sizes` and `learner.job.pace`.
 
 Rules kept here:
 - a peer's records count from its first round to the end of the run, also after it has left;
@@ -71,7 +69,7 @@ class Sites:
         return self._counted.get(peer, 1) if sizes.weighs_records(self._job) else 1
 
     def tell(self, trainer: LocalTraining) -> None:
-        """Tell a trainer the total number of records and the number of sites. Call this before a
+        """Tell a trainer the total number of records and the number of peers. Call this before a
         round.
         """
         if self._counted and isinstance(trainer, FollowsSites):

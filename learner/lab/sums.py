@@ -2,9 +2,9 @@
 
 Rules kept here, as on a real network:
 - a sum needs `training.min_peers` members;
-- a peer's update *repeats* if training the round again would give about the same update. Two sums
-  with different members could then reveal an update. So such a peer takes part only in a sum of all
-  members that it has seen. Its owner is assumed to approve each new member at once;
+- if a peer's update repeats, two sums with different members could reveal it. So such a peer takes
+  part only in a sum of all members that it has seen. Its owner is assumed to approve each new
+  member at once;
 - a late peer is left out, unless there is no sum without it. In a cut network, the largest side
   trains. A peer that was left out takes the joint model as soon as it can;
 - a round ends only if there is a sum group. Otherwise the peers wait until the conditions change.

@@ -1,9 +1,9 @@
 """Decides whether a model beats the constant answer, and if not, names the likely cause and fix.
 
-A model's *lead* is its advantage over the constant answer on the held-out records, in standard
-errors. A model is *ahead* if its lead is more than chance explains, and its loss or accuracy is
-better too. The second condition is needed because a nearly dead network can rank the records
-correctly and still give them all the same answer. Live peers and simulations use the same rule.
+A model is *ahead* if its lead on the held-out records (`gossipd.tasks.lead`, in standard errors) is
+more than chance explains, and its loss or accuracy is better too. The second condition is needed
+because a nearly dead network can rank the records correctly and still give them all the same
+answer. Real peers and simulations use the same rule.
 """
 
 from __future__ import annotations

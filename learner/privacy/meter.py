@@ -1,14 +1,14 @@
 """Measures privacy leakage by a membership inference attack on this peer's own messages.
 
-The attack tries to tell *members*, this peer's training records, from *others*, its held-out
-records. `learner.training.leaks` supplies the losses of both sets.
+The attack tries to tell this peer's training records (`members`) from its held-out records
+(`others`). `learner.training.leaks` supplies the losses of both sets.
 
 Theory of operation. A neighbour receives this peer's model after the local steps, and roughly knows
-the average of the nearby peers' models. Local steps lower the loss more on members than on others.
-So the attacker gives each record a score: its loss under the average model minus its loss under the
-sent model, summed over several rounds. Of two records, the attacker guesses that the record with
-the higher score is the member. Only records of the same class are compared, because the training
-records and the held-out records may have different classes.
+the average of the nearby peers' models. Local steps lower the loss more on training records than on
+held-out ones. So the attacker gives each record a score: its loss under the average model minus its
+loss under the sent model, summed over several rounds. Of two records, the attacker guesses that the
+record with the higher score is the training record. Only records of the same class are compared,
+because the training records and the held-out records may have different classes.
 
 Sources: Yeom, Giacomelli, Fredrikson & Jha, "Privacy risk in machine learning", CSF 2018. For the
 comparison with another model's loss: Watson, Guo, Cormode & Sablayrolles, "On the importance of
@@ -23,7 +23,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor
 
-# The attack uses at most this many members, and this many other records.
+# The attack uses at most this many training records, and this many held-out ones.
 MAX_RECORDS = 500
 
 
@@ -31,7 +31,7 @@ MAX_RECORDS = 500
 class Guesses:
     """The attack's result so far."""
 
-    # The AUC: in which fraction of the pairs it picks the member; 0.5 is blind guessing.
+    # The AUC: in which fraction of the pairs it picks the training record; 0.5 is blind guessing.
     right: float
     error: float  # the standard error of the AUC
     members: int  # the number of training records
@@ -43,19 +43,19 @@ class Meter:
     """The attack on the messages of one run."""
 
     def __init__(self, classes_of_members: Tensor, classes_of_others: Tensor) -> None:
-        """The arguments are the classes of the m members and the n other records, int64. For a task
-        without classes, pass zeros.
+        """The arguments are the classes of the m training and the n held-out records, int64. For a
+        task without classes, pass zeros.
         """
         self._is_same_class = classes_of_members[:, None] == classes_of_others[None]
         self._scores = torch.zeros(len(classes_of_members)), torch.zeros(len(classes_of_others))
         self._messages = 0
 
     def add(self, sent: tuple[Tensor, Tensor], around: tuple[Tensor, Tensor]) -> Guesses | None:
-        """Add the evidence from one message, and return the result so far. Return None if no member
-        has the same class as any other record.
+        """Add the evidence from one message, and return the result so far. Return None if no
+        training record has the same class as any held-out one.
 
         `sent` has the losses under the sent model, and `around` the losses under the average model.
-        Each is a pair: float32 [m] for the members, and [n] for the other records.
+        Each is a pair: float32 [m] for the training records, and [n] for the held-out ones.
         """
         for score, own, average in zip(self._scores, sent, around, strict=True):
             score += average - own
@@ -68,7 +68,8 @@ class Meter:
         """
         members, others = self._scores
         difference = members[:, None] - others[None]
-        # For each pair of the same class: 1 if the member has the higher score, and 0.5 for a tie.
+        # For each pair of the same class: 1 if the training record has the higher score, and 0.5
+        # for a tie.
         right = ((difference > 0) + 0.5 * (difference == 0)) * self._is_same_class
         if not bool(self._is_same_class.any()):
             return None

@@ -3,7 +3,7 @@
 RunLocal takes the local steps and returns this peer's message, usually its model. The daemon
 exchanges messages with the partners, and then sends Mix.
 
-The reference of compressed changes either follows from the joint model, or is a *copy* of the
+The reference of compressed changes either follows from the joint model, or is a copy of the
 sender's model that the receiver keeps.
 """
 

@@ -1,7 +1,7 @@
 """Describes a model as JSON, and explains how the models of two peers differ.
 
-The *description* has the names and shapes of the model's tensors, and *facts* about the data and
-the model. A fact is a name with a list of strings, such as the names of the classes or of the input
+The *description* has the names and shapes of the model's tensors, and facts about the data and the
+model. A fact is a name with a list of strings, such as the names of the classes or of the input
 columns. There are two kinds of facts:
 - a *required* fact is compared in any case;
 - an *optional* fact is compared only if both peers know it. Only a script's model has optional

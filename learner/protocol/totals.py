@@ -1,9 +1,8 @@
 """The messages by which the daemon and the learner compute a study's answer from totals.
 
-A site's *terms* are a vector of whole numbers from its own table, such as counts. The daemon sends
-`Compute`. The learner replies with `Computed`, which carries its first terms. The daemons add up
-the terms, and each passes the total to its learner in `TakeTotal`. This repeats until `Computed`
-has the answer.
+The daemon sends `Compute`. The learner replies with `Computed`, which carries its first terms. The
+daemons add up the terms, and each passes the total to its learner in `TakeTotal`. This repeats
+until `Computed` has the answer.
 """
 
 from __future__ import annotations

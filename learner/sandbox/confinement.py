@@ -90,8 +90,8 @@ class Reach:
 
     read: tuple[str, ...] = ()  # files and folders that it may read
     write: tuple[str, ...] = ()  # folders that it may write; the first also has temporary files
-    # Folders that stay closed, even inside a readable folder. A path inside them is open only if it
-    # is named in `read` or `write`.
+    # Folders that stay unreadable, even inside a readable folder. A path inside them is allowed
+    # only if it is named in `read` or `write`.
     secrets: tuple[str, ...] = ()
 
 
@@ -130,8 +130,8 @@ def environment(reach: Reach | None = None) -> dict[str, str]:
 def with_home(reach: Reach | None) -> Iterator[Reach | None]:
     """Yield `reach` with a new temporary folder as the home of the process. Raises OSError.
 
-    The folder is deleted after the block. It has links to the readable paths in the real home, so
-    that a path such as ~/scans still works.
+    The folder is deleted after the block. It has symbolic links to the readable paths in the real
+    home, so that a path such as ~/scans still works.
 
     On Windows this yields None, because links need special rights there, and Python needs its
     environment variables.

@@ -1,16 +1,15 @@
 """Finds the files that a confined process must read: system software, modules, and data.
 
-A path is *open* if the process may read it, and *closed* otherwise. *Secrets* are folders that must
-stay closed, such as those with a peer's keys.
+*Secrets* are folders that must stay unreadable, such as those with a peer's keys.
 
 Rules kept here:
 - Python finds the same packages as without the sandbox. But people also keep private files in the
   working directory, and in the source folder of an editable installation. So in these folders only
-  the modules are open. The names of the other files are visible, because an import lists the
+  the modules are readable. The names of the other files are visible, because an import lists the
   folder;
-- a symbolic link in a data folder opens its target, unless the target is a secret or contains the
-  link;
-- a folder with secrets stays closed, also if it lies in a folder that is open.
+- a symbolic link in a data folder makes its target readable, unless the target is a secret or
+  contains the link;
+- a folder with secrets stays unreadable, also if it lies in a readable folder.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ SYSTEM = (
     "/etc/nsswitch.conf", "/etc/os-release", "/etc/OpenCL", "/etc/vulkan", "/etc/fonts",
     "/opt/rocm", "/opt/cuda",
 )  # fmt: skip
-# The folders of a Python installation (`sys.prefix`) that are open.
+# The folders of a Python installation (`sys.prefix`) that are readable.
 PREFIX_FOLDERS = ("bin", "lib", "lib64", "libexec", "include")
 PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 MODULE_SUFFIXES = (".py", ".pyc", ".so")
@@ -47,9 +46,9 @@ PACKAGES = ("gossipd", "gossipd_study", "learner", "overlay", "daemon", "cli")
 def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, int]]:
     """Yield each path that this process may read or list, with its Landlock rights.
 
-    `data` has the files and folders with its data. A path inside the `secrets` is open only if it
-    is named explicitly, as in `data`, and not if it is merely found through a link or a search for
-    modules.
+    `data` has the files and folders with its data. A path inside the `secrets` is readable only if
+    it is named explicitly, as in `data`, and not if it is merely found through a symbolic link or a
+    search for modules.
     """
     closed = tuple(_as_folder(os.path.realpath(secret)) for secret in secrets)
     named: list[str | Path] = [*SYSTEM, *_installation(), *_libraries(), *data]
@@ -125,8 +124,8 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
     """Yield the real targets of all symbolic links below the `data` folders, and below those
     targets.
 
-    There may be a million links. So each parent folder is resolved only once, and `pathlib` is not
-    used, because it is too slow.
+    There may be a million symbolic links. So each parent folder is resolved only once, and
+    `pathlib` is not used, because it is too slow.
     """
     real_folder = functools.cache(os.path.realpath)
     waiting = [os.path.realpath(path) for path in data]
@@ -155,10 +154,10 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
 
 
 def _rules_without_secrets(closed: Sequence[str], path: str) -> Iterator[tuple[str, int]]:
-    """Yield the rules that open a real path, but not the `closed` folders inside it.
+    """Yield the rules that allow a real path, but not the `closed` folders inside it.
 
-    Landlock cannot make an exception below an open folder. So a folder that contains a secret may
-    only be listed, and its other entries are opened one by one.
+    Landlock cannot make an exception below a readable folder. So a folder that contains a secret
+    may only be listed, and its other entries are opened one by one.
     """
     folder = _as_folder(path)
     if not any(secret.startswith(folder) for secret in closed):

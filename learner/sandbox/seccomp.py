@@ -90,7 +90,8 @@ OTHER_PROCESSES: dict[str, Numbers] = {
     "mq_open": (240, 180),
     "mq_unlink": (241, 181),
 }
-# Among these, io_uring could open sockets, and inotify could reveal the names in closed folders.
+# Among these, io_uring could open sockets, and inotify could reveal the names in unreadable
+# folders.
 KERNEL_SERVICES: dict[str, Numbers] = {
     "add_key": (248, 217),
     "request_key": (249, 218),
@@ -172,7 +173,7 @@ F_SETOWN_EX = 15
 TIOCSTI = 0x5412
 TIOCLINUX = 0x541C
 ACCESS_MODE = 3  # the mask for the access mode in the flags of `open`
-# The second byte of an ioctl's number names its family. The closed families are, in order: file
+# The second byte of an ioctl's number names its family. The forbidden families are, in order: file
 # systems in general (the flags of chattr), XFS, versions of inodes, Btrfs, F2FS, FAT, and sockets.
 # Graphics drivers use other families.
 IOCTL_FAMILY = 0xFF00

@@ -3,7 +3,7 @@
 The script ends its turn when the time is over (`gossipd.script.optimization.by_clock`), so a fast
 peer takes more steps than a slow peer. To balance this, `ScriptTrainer` multiplies each turn's
 change of the weights by a factor that this module computes. The result is as if all peers had taken
-the same number of steps, the *effective steps* (`learner.job.pace`).
+the effective steps (`learner.job.pace`).
 
 A turn can be cut short, for example when the script ends. Its factor is then limited to the factor
 of a full-length turn, so that a few steps are not blown up to a whole round's update.

@@ -5,9 +5,9 @@ It does the work of a round itself, and passes other commands on: `joining` copi
 peers, and `files` writes and reads them. They share the `LocalModel`. `pauses` lets other commands
 run during long work.
 
-The *trainer* holds the weights and takes the local steps. It is built in, or it drives a script.
-The *exchange* encodes, decodes and mixes the messages (`learner.exchange.interface`). `trained`
-counts the rounds that have trained a model, in this run and in the earlier runs that it continues.
+The object `exchange` encodes, decodes and mixes the messages (`learner.exchange.interface`).
+`trained` counts the rounds that have trained a model, in this run and in the earlier runs that it
+continues.
 """
 
 from learner.exchange.interface import NO_PAYLOAD, Answer

@@ -3,8 +3,8 @@
 The status, a run's stored results and the exported file all take them from here, so they agree.
 
 A model that was chosen by its metrics looks too good on the records that chose it. So the held-out
-records are split into a *choosing* half and a *reporting* half (`Scores`). The value `chosen_on`
-says how a model was chosen:
+records are split into a choosing and a reporting half (`Scores`). The value `chosen_on` says how a
+model was chosen:
 - '': it was not chosen, and the metrics are of all held-out records;
 - OTHER: it was chosen on the choosing half, and the metrics are of the reporting half;
 - SAME: it was chosen on the same records that give its metrics.

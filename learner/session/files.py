@@ -6,7 +6,7 @@ inputs and outputs.
 
 The trainer's weights are one flat vector, `trainer.x` [1, d], which a checkpoint stores as the
 tensor "x". The vector has the trained parameters, then `layout.fixed` frozen values that end at
-index `layout.trained`, and then the averaged buffers. *Kept* buffers are those outside the vector.
+index `layout.trained`, and then the averaged buffers. The kept buffers are outside the vector.
 """
 
 from __future__ import annotations

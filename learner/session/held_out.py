@@ -1,7 +1,7 @@
 """Loads a run's data, and splits them so that no record that trained the model is held out.
 
 The owner's data can change during a run or between runs, and a fresh random split could then
-evaluate the model on records that trained it. So the run's folder stores the *history* of the split
+evaluate the model on records that trained it. So the run's folder stores the history of the split
 (`learner.data.held_out.history`). `Past` is the history that was found at the start. A run that
 continues the model of an earlier run inherits that run's history.
 

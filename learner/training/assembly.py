@@ -1,6 +1,6 @@
 """Builds the built-in trainer from a job and a data set.
 
-A live peer calls `one_peer`, and the laboratory calls `many_peers`. This module also computes the
+A real peer calls `one_peer`, and the laboratory calls `many_peers`. This module also computes the
 digests and marks by which peers check that their models fit together.
 """
 
@@ -84,7 +84,7 @@ def one_peer_on(
 ) -> Trainer:
     """Build the trainer of one peer that trains on all of `samples`. Raises LearnerError.
 
-    A live peer passes `random`, its source of secret random numbers. In a private job, the caller
+    A real peer passes `random`, its source of secret random numbers. In a private job, the caller
     must then set the noise. The laboratory passes None: random numbers then follow from the job's
     seed, and the noise is set here.
     """

@@ -4,9 +4,6 @@ This takes two calls, because the metrics cost more than a small model's forward
 computes accuracy and loss, and can keep up to KEPT_OUTPUTS outputs. `scored` computes the other
 metrics from these outputs, and compares the model with the constant answer.
 
-The held-out records have two halves: the *choosing* half selects the best model, and the
-*reporting* half gives unbiased metrics of it.
-
 The model runs in evaluation mode, without gradients. Afterwards each module has its previous mode,
 so a frozen BatchNorm stays frozen.
 """

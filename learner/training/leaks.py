@@ -1,8 +1,8 @@
 """Runs the membership inference attack of `learner.privacy.meter` on this peer's own model.
 
 The attack compares two models: the one that the peer sends after its steps, and the mixed one. It
-compares them on *members*, a sample of the training records, and on *others*, a sample of the
-held-out records.
+compares them on a sample of the training records (`members`), and on one of the held-out records
+(`others`).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Leaks:
         return self._meter.add(sent, record_losses) if is_mixed and sent is not None else None
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:
-        """Return the model's loss on each member, and on each of the other records."""
+        """Return the model's loss on each sampled training record, and on each held-out one."""
         # A survival model has no loss for a single record. Its misfits are computed for both sets
         # together, so that they use the same baseline hazard.
         if not (task := self._objective.task).has_own_losses:

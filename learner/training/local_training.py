@@ -50,13 +50,13 @@ class Progress:
 
 @runtime_checkable
 class FollowsSites(Protocol):
-    """A trainer whose L2 penalty and batch size depend on the number of records at all sites. A
+    """A trainer whose L2 penalty and batch size depend on the number of records at all peers. A
     script chooses these settings itself.
     """
 
     def use_sites(self, records: int, count: int) -> None:
-        """Set the number of training records at all sites, and the number of sites. This is called
-        before each `begin`, if the sites share their sizes (`learner.job.sizes`).
+        """Set the number of training records at all peers, and the number of peers. This is called
+        before each `begin`, if the peers share their sizes (`learner.job.sizes`).
         """
 
 

@@ -2,8 +2,8 @@
 
 The penalty is a Gaussian prior on the weights, so it matters less the more training records there
 are. Its rules:
-- it is divided by the number of training records of all sites. So the sites together minimise the
-  same objective as one site with all records;
+- it is divided by the number of training records of all peers. So the peers together minimise the
+  same objective as one peer with all records;
 - the bias of the last layer is not penalized. Otherwise the predicted probability of a rare event
   would be pulled towards one half;
 - it is multiplied by the *loss ratio*: the model's loss divided by the constant answer's loss. So
@@ -125,9 +125,9 @@ class Penalty:
         """Return `gradients` plus the gradient of the penalty, float32 [n, d].
 
         - `losses`: each model's loss on its current batch, [n].
-        - `records`: for each model, the number of training records of all sites.
+        - `records`: for each model, the number of training records of all peers.
         - `batch`: the batch size.
-        - `lr_factor`: how the job scales its learning rate with the number of sites
+        - `lr_factor`: how the job scales its learning rate with the number of peers
           (`Optimizer.factor`).
         """
         optimizer = self._job.optimizer
@@ -143,7 +143,7 @@ class Penalty:
         return torch.addcmul(gradients, x * self._penalty_factors, strength[:, None])
 
     def _constant_loss(self, y: Tensor, batch: int) -> float:
-        """Estimate the constant answer's mean loss on one site's targets `y`."""
+        """Estimate the constant answer's mean loss on one peer's targets `y`."""
         task = self._job.data.task
         order = torch.randperm(len(y), generator=torch.Generator().manual_seed(0))
         y = y[order[:MAX_RECORDS]]

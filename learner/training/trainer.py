@@ -6,12 +6,12 @@ After `begin`, an algorithm trains in one of three ways:
 - `mean_gradients` returns a gradient that the peers average, and `apply` takes a step with that.
 
 Rules kept here:
-- every operation treats each row of x separately, so live peers and the laboratory agree;
+- every operation treats each row of x separately, so real peers and the laboratory agree;
 - batches and random numbers come from each peer's own generators, derived from (seed, part);
 - the round and the step in it determine the learning rate, so that joining and resumed peers have
   the same rate as the others;
-- the records of all sites (`use_sites`) determine the penalty and the length of a round, and the
-  number of sites may scale the rate. A round keeps the numbers with which it began, also when it is
+- the records of all peers (`use_sites`) determine the penalty and the length of a round, and the
+  number of peers may scale the rate. A round keeps the numbers with which it began, also when it is
   resumed;
 - x, gradients and the optimizer's state are on one device; the batches' indices, and the losses
   that `take_progress` returns, are on the CPU;
@@ -139,7 +139,7 @@ class Trainer:
         # The number of samples that the first peer has drawn since the round began or was resumed.
         self.drawn = 0
         self.lr_share = 1.0  # a factor of the scheduled rate; a round by the clock sets it
-        self.guard: BatchGuard | None = None  # only a live peer gets one
+        self.guard: BatchGuard | None = None  # only a real peer gets one
         # The correction is off until `correct_by`. Its buffers are allocated at their first use.
         self._correction = GradientCorrection()
         self._correction_buffers: Correction | None = None
@@ -181,7 +181,7 @@ class Trainer:
 
     @property
     def lr(self) -> float:
-        """The learning rate of the next step, by the job's schedule. In rounds by the clock, sites
+        """The learning rate of the next step, by the job's schedule. In rounds by the clock, peers
         take different numbers of steps, so all steps of a round use the rate of the round's middle.
         """
         step = self._schedule_step
@@ -202,24 +202,24 @@ class Trainer:
         self.compute.use_noise([noise] * len(self), self.x)
 
     def use_sites(self, records: int, count: int) -> None:
-        """Set the number of sites, and their total number of training records, from the next round
-        on. Until this is called, each peer assumes that it is the only site.
+        """Set the number of peers, and their total number of training records, from the next round
+        on. Until this is called, each peer assumes that it is the only one.
         """
         self._next_sites = records, count
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
         """Set the learning rate factor, the round length and the batch size from (records, count)
-        of all sites."""
+        of all peers."""
         training = self._training
-        # Until the sites are known (`sites` is None), a private job assumes its smallest number of
-        # peers, and any other job assumes one site.
+        # Until these are known (`sites` is None), a private job assumes its smallest number of
+        # peers, and any other job assumes one peer.
         assumed_count = training.min_peers if isinstance(self.compute, PrivateGradients) else 1
         count = sites[1] if sites else assumed_count
         self._sites = sites
         self._lr_factor = self._optimizer_settings.factor(count)
-        # Each peer's estimate of the total number of records at all sites. It is the job's `rows`,
+        # Each peer's estimate of the total number of records at all peers. It is the job's `rows`,
         # which the leader has stated, or else the reported total. Without both, it assumes that all
-        # sites are as large as this one. It is never below the peer's own number.
+        # peers are as large as this one. It is never below the peer's own number.
         self._records = [
             max(1, own, training.rows or (sites[0] if sites else count * own))
             for own in self.samples
@@ -238,7 +238,7 @@ class Trainer:
         steps, and all gradients are 0."""
         self._rests = rests
         self.drawn = 0
-        # A resumed round keeps its position and its sites. Only a new round sets them.
+        # A resumed round keeps its position and its `sites`. Only a new round sets them.
         if round != self._round:
             if self._next_sites not in (None, self._sites):
                 self._take_sites(self._next_sites)
@@ -436,8 +436,8 @@ class Trainer:
             "round": torch.tensor([self._round]),
         }
         tensors |= {"x": self.x, **position}
-        # The sites' numbers are saved only if something depends on them: the length of a round, the
-        # penalty, or the learning rate.
+        # The numbers in `sites` are saved only if something depends on them: the length of a round,
+        # the penalty, or the learning rate.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
         if self._ahead is not None:

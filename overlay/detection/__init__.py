@@ -4,7 +4,7 @@ Start at `detector`. A member's observers are its neighbours on the hash rings, 
 orders of all members (`overlay.topology.rings`). Nothing here does I/O, and the time is an
 argument.
 
-Terms, beside those in `overlay/__init__.py`:
+Terms:
 - an accusation's *author* is the observer, and its *subject* is the accused member;
 - a *verdict* is a peer's decision that a member is dead;
 - a peer *misses* a member that it has accused itself and still cannot reach. It is *alone* if it

@@ -5,5 +5,5 @@ Start at `manager`, which runs the open links. `connector` dials them and `accep
 certificate through `overlay.enrolment`.
 
 A *ring* is a relay's request to a neighbour to dial it back and take a call, as on a telephone
-(`relays`). `overlay/__init__.py` has further terms.
+(`relays`).
 """

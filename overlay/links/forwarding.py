@@ -1,4 +1,4 @@
-"""Forwards the connection of a joining peer, the *caller*, to an issuer that it cannot dial.
+"""Forwards the connection of a joining peer, the caller, to an issuer that it cannot dial.
 
 This works since protocol version 20, on the websocket at ENROL_PATH of a member that is no issuer:
 

@@ -3,7 +3,7 @@
 Start at `machine`; `events` has its inputs and outputs. Nothing here does I/O: the time and the
 random generator are arguments. Names such as `heal_s` are times of `overlay.timing.Profile`.
 
-Terms, beside those in `overlay/__init__.py`:
+Terms:
 - a *seed* is an address through which a peer was told to join the network;
 - a *homeless* peer has no network yet. It *adopts* the network of the first peer that it links to;
 - two dials *cross* if both peers dial each other at the same time;

@@ -71,7 +71,7 @@ class _Seed(_Attempt):
 
 
 class Dialler:
-    """The planned dials and their times."""
+    """The scheduled dials and their times."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class Dialler:
         # The dials in progress, each with its start time. A target is a peer id or a seed's
         # address.
         self._in_flight: dict[str, float] = {}
-        # The members to check, each with its `_incarnation_and_liveness` when that was planned.
+        # The members to check, each with its `_incarnation_and_liveness` when that was scheduled.
         self._queued_checks: dict[str, tuple[int, bool]] = {}
         self._running_checks: set[str] = set()  # the members that a check is dialling now
         self._next_check_at = now  # the earliest time to start another check
@@ -119,11 +119,11 @@ class Dialler:
         return at
 
     def ask(self, address: str, now: float) -> None:
-        """Plan to join the network through the seed at `address`."""
+        """Schedule the dials that join the network through the seed at `address`."""
         self._seeds[address] = _Seed(now, self._profile.redial_first_s)
 
     def remembered(self) -> None:
-        """Plan the dials of absent members, after the stored member table was loaded at a
+        """Schedule the dials of absent members, after the stored member table was loaded at a
         restart.
         """
         self._redials.start()
@@ -153,7 +153,7 @@ class Dialler:
             self._attempts[peer] = _Attempt(now, self._profile.redial_first_s)
 
     def look(self, peer: str) -> None:
-        """Plan one dial to check whether a member is alive. The dial is skipped if the member's
+        """Schedule one dial to check whether a member is alive. The dial is skipped if the member's
         state changes first.
         """
         self._queued_checks[peer] = self._incarnation_and_liveness(peer)
@@ -174,7 +174,7 @@ class Dialler:
             self._seeds[target].member = peer
 
     def failed(self, target: str, now: float, *, crossed: bool = False) -> bool:
-        """Plan the next dial after a failure. It comes soon if the dials have `crossed`.
+        """Schedule the next dial after a failure. It comes soon if the dials have `crossed`.
 
         Returns whether the failed dial was the first after a lost link. That dial has a short
         timeout, so only a refused connection is evidence of a failure.
@@ -223,7 +223,7 @@ class Dialler:
         ]
 
     def _due_neighbours(self, missing: list[str], now: float) -> list[Dial]:
-        """Plan a dial for each newly missing neighbour, and return the dials that are due."""
+        """Schedule a dial for each newly missing neighbour, and return the dials that are due."""
         for peer in missing:
             if peer not in self._attempts:
                 first = self._dials_before(peer)
@@ -266,22 +266,23 @@ class Dialler:
         return dials
 
     def _is_retry_due(self, address: str, seed: _Seed, now: float) -> bool:
-        """Whether to dial a seed although this peer has links. If so, plan the next such dial."""
+        """Whether to dial a seed although this peer has links. If so, schedule the next such
+        dial."""
         if self._table.is_live(seed.member) or self._table.holder(address) is not None:
             seed.absent_since = seed.retry_at = math.inf
             return False
         is_due = now >= seed.retry_at
         is_newly_absent = seed.retry_at == math.inf
         if is_due or is_newly_absent:
-            # Plan the next retry. The longer the absence has lasted, the longer the wait.
+            # Schedule the next retry. The longer the absence has lasted, the longer the wait.
             seed.absent_since = min(seed.absent_since, now)
             wait_s = self._profile.redial_absent_s(now - seed.absent_since)
             seed.retry_at = now + self._jitter(wait_s)
         return is_due
 
     def _due_check(self, now: float) -> list[Dial]:
-        """Return at most one dial that verifies a randomly chosen member. Planned checks of members
-        whose state has changed meanwhile are dropped.
+        """Return at most one dial that verifies a randomly chosen member. Scheduled checks of
+        members whose state has changed meanwhile are dropped.
         """
         if (
             not self._queued_checks

@@ -119,7 +119,7 @@ class Linking:
             self.ask_for_table(peer, now)
 
     def on_link_down(self, event: LinkDown, now: float) -> None:
-        """Remove a link, and plan the next dial if its peer is still a member."""
+        """Remove a link, and schedule the next dial if its peer is still a member."""
         link = self._remove(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
@@ -132,7 +132,7 @@ class Linking:
                 self._dialler.lost(event.peer, now)
 
     def on_dial_failed(self, event: DialFailed, now: float) -> None:
-        """Plan the next attempt, and accuse the member if the failure is evidence."""
+        """Schedule the next attempt, and accuse the member if the failure is evidence."""
         target = event.target
         is_retry = self._dialler.is_retry(target)
         is_first_after_loss = self._dialler.failed(target, now, crossed=event.crossed)
@@ -203,7 +203,8 @@ class Linking:
         missing = sorted(self._missed.observed.difference(self._links))
         incarnations = {p: r.incarnation for p in missing if (r := self._table.live_entry(p))}
         for peer in self._reach.others.absent(incarnations, now):
-            # `reconcile` dials only the members in `sought`, so plan a dial of any other member.
+            # `reconcile` dials only the members in `sought`, so schedule a dial of any other
+            # member.
             if peer not in self._missed.sought:
                 self.look_for([peer])
             self._detector.accuse(peer, refused=False, now=now)

@@ -43,7 +43,7 @@ class Redials:
         self._undialled: list[str] = []
 
     def start(self) -> None:
-        """Plan the first dials, after the stored members have been loaded."""
+        """Schedule the first dials, after the stored members have been loaded."""
         self._undialled = [m.entry.peer_id for m, _ in self._table.absent() if _may_listen(m)]
 
     def reached(self, peer: str) -> None:

@@ -1,7 +1,7 @@
 """Stores the revocations that this peer knows, and decides which peers they exclude.
 
 A revoked member is either expelled, or has changed its key. In the second case, the revocation
-names the member's new id, its *successor*.
+names the member's successor.
 
 Rules kept here:
 - a member that changes its key names one successor. If it names two, both are excluded as *rivals*.

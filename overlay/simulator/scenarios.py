@@ -1,9 +1,9 @@
 """The simulator's scenarios: each causes failures and measures the network's recovery.
 
 A scenario gets a network in its steady state, and returns measurements in simulated seconds, counts
-and rates. The network is *whole* when all running peers are connected and have the links to all
-their neighbours. Every scenario measures how long that takes after the last failure (`healed_s`),
-and counts healthy members that were declared dead.
+and rates. In a *whole network*, all running peers are connected and have the links to all their
+neighbours. Every scenario measures how long it takes to become whole after the last failure
+(`healed_s`), and counts healthy members that were declared dead.
 
 The measurements `known_first_s`, `known_median_s` and `known_last_s` say how soon the news of a
 scenario spread, such as a death or a new member. They are None if they do not apply.

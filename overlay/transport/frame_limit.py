@@ -1,4 +1,4 @@
-"""Protects a websocket against floods of *idle* frames, which complete no message.
+"""Protects a websocket against floods of *idle frames*, which complete no message.
 
 These are pings, pongs and empty fragments. Such a frame costs the sender six bytes, and the
 receiver twenty microseconds and memory in the websocket library. So `websocket.WatchedStream` has

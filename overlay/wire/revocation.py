@@ -3,8 +3,8 @@
 Rules kept here:
 - the network's authority revokes any member. An issuer revokes the ordinary members that it has
   certified;
-- a member revokes itself when it changes its key, and names the new key's id, its *successor*. The
-  new key signs that too: otherwise a member could name others, who would be excluded with it;
+- a member revokes itself when it changes its key, and names its successor. The new key signs that
+  too: otherwise a member could name others, who would be excluded with it;
 - an issuer proves by the member's own signed entry that the member uses a certificate of that
   issuer. Otherwise the issuer could certify any member's key unasked, and then revoke that member;
 - a revocation ends when none of the member's certificates can be valid any more. A revocation that

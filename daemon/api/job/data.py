@@ -1,7 +1,7 @@
 """The control API's methods with which peers agree on how to standardize a table's numeric columns.
 
-A column's *scale* is its typical value and its spread. Each owner may share the rounded means and
-spreads of its own data, in a notice. The leader then submits the job again with the combined scale.
+Each owner may share the rounded means and spreads of its own data, in a notice. The leader then
+submits the job again with the combined scale.
 """
 
 from __future__ import annotations

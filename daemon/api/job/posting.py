@@ -1,7 +1,6 @@
 """The control API's methods that show, approve and submit a job, and pause, stop or resume it.
 
-An *order* pauses, stops or resumes the job at all peers. A job may bring code, which the owner has
-to read before approving it.
+A job may bring code, which the owner has to read before approving it.
 
 Before some runs, the learner compares the owner's records with those of earlier runs. If only a few
 differ, the results could reveal them, so the owner is asked.

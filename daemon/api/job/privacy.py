@@ -1,8 +1,7 @@
 """The control API's methods that show what this peer reveals, and correct its spent privacy budget.
 
 The daemon counts the private training steps, and computes the spent ε from them. *Declared* ε is
-what the owner says was spent besides these steps, for example between a backup and its restore. The
-*meter* measures how much this peer's messages reveal about single records.
+what the owner says was spent besides these steps, for example between a backup and its restore.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The control API's methods that list runs, add final metrics, and list or delete checkpoints.
 
 These methods use only what this peer has stored, so they need neither the owner's approval of the
-job nor another peer. A script's run is a *row* in the table of runs, and may span several versions
+job nor another peer. A script's run has one row in the table of runs, and may span several versions
 of the job. `gossipd_study` describes all other runs.
 """
 
@@ -74,7 +74,7 @@ async def report(
     run: Annotated[str, "the id of a run that has ended"],
     metrics: Annotated[dict[str, float], "of its final model"],
 ) -> ReportedMetrics:
-    """For peer.report after a run's end: add metrics of its final model to its record."""
+    """For peer.report after a run's end: add metrics of its final model to its results."""
     if any(len(name) > MAX_NAME_LENGTH for name in metrics):
         raise job_invalid(f"a metric's name has at most {MAX_NAME_LENGTH} characters")
     finite = {name: value for name, value in metrics.items() if math.isfinite(value)}

@@ -117,7 +117,7 @@ class JobBase:
             if (arrival := missing()) is None:
                 await self._local.news()
                 continue
-            # Download until the base is whole, or is no longer needed. Meanwhile, wake the other
+            # Download until the base is complete, or is no longer needed. Meanwhile, wake the other
             # tasks every SHOW_S, so that the status shows the progress.
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._fetch, arrival)
@@ -131,7 +131,7 @@ class JobBase:
             self._local.touch()
 
     async def _fetch(self, arrival: Arrival) -> None:
-        """Try the sources again and again until the base is here, and report the outcome."""
+        """Try the sources again and again until the base is here, and report the result."""
         local = self._local
         began = trio.current_time()
         had_problem = False

@@ -1,6 +1,6 @@
 """Sends only the changes of a model, for `gossip.wire = "topk"` and `"sparse"`.
 
-Each learner keeps a *copy* of each neighbour's model as the reference for its changes
+Each learner keeps a copy of each neighbour's model as the reference for its changes
 (`learner.exchange.copies`). This module serves this peer's copy and its changes, and tracks which
 of the neighbours' copies the learner holds.
 

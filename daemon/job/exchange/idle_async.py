@@ -2,8 +2,8 @@
 
 An idle peer's model lacks the newest steps, so plain averaging with it would undo progress
 (`learner.job.lags` has the theory). Therefore each peer announces its lag, which is 0 if it is
-*active*: it takes steps. The peers of an async job are in different rounds, so here a lag is only
-the number of hops to the nearest active peer.
+active. The peers of an async job are in different rounds, so here a lag is only the number of hops
+to the nearest active peer.
 
 Rules kept here:
 - an idle peer takes the mean of the messages that have arrived, if at least one sender has a

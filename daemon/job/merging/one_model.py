@@ -2,8 +2,7 @@
 
 A crash, a stall or a cut network can split the merge, and a peer can miss it. So each peer posts
 the hash of its model (`daemon.job.posting.final_models`), and waits for those of the others. If
-they differ, one model *prevails*: the one whose holders have together trained the most rounds. A
-peer with another model takes that one from a donor.
+they differ, one model prevails. A peer with another model takes that one from a donor.
 """
 
 from __future__ import annotations

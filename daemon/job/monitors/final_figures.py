@@ -120,8 +120,8 @@ class FinalFigures:
         table.put({outcome_key(row.versions[0]): encoded(outcome)})
 
     def see_model(self, hashed: ModelHashed) -> None:
-        """Add the hashes of the final model to the outcome. Call this after `finish`, and after the
-        final checkpoint.
+        """Add the hashes of the final model to the `Outcome`. Call this after `finish`, and after
+        the final checkpoint.
         """
         local = self._local
         if self._row is None or (outcome := local.run_table.outcome_of(self._run)) is None:
@@ -160,7 +160,7 @@ class FinalFigures:
                 rows.append(row)
             row.versions.append(self._run)
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
-        # Further training makes a stored outcome invalid, so delete it.
+        # Further training makes a stored `Outcome` invalid, so delete it.
         if self._has_trained:
             values[outcome_key(row.versions[0])] = ""
         store.put(values)

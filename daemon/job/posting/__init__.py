@@ -7,8 +7,6 @@ modules post and follow the notices on one topic.
   `Proof` has the time of signing, the chain and the signature.
 - The posted job with the highest *rank* (version, digest of its text) is the current one. It is
   *void* if its author is no longer accepted, as after a revocation. Any other job then replaces it.
-- An *order* is a notice that commands all peers, for example to pause the job.
-- The *smallest group* is the minimum number of approved members in a secure sum.
 - A study's site is *expected* unless the job leaves it out (`study.without`).
 - A notice is *binding* if its author must never forget it, as with a withdrawal.
 - A notice is *bound* if it has a second signature, which names its job (`notice_forms`).

@@ -7,8 +7,8 @@ Rules kept here:
 - members are compared by their *shared* tensors, which they exchange. Personal layers and counters
   may differ;
 - release 0.3 posts no such notice, but its final statement has the hash of its whole model;
-- if a merge has left several models, one model *prevails*, and the other members adopt it. It is
-  the model whose holders have together trained the most rounds; in a tie, the model that was posted
+- if a merge has left several models, one model prevails, and the other members adopt it. It is the
+  model whose members have together trained the most rounds; in a tie, the model that was posted
   first. So idle members and late joiners cannot outvote a member that has trained. All members
   compute this from the same notices;
 - a model that an owner has imported after the end never prevails.
@@ -239,7 +239,7 @@ class FinalModels:
         return Message("; ".join(clauses))
 
     def rounds_by_member(self) -> dict[str, Rounds]:
-        """Count the rounds of the live learners, and of all members that have trained."""
+        """Count the rounds of the live members with a learner, and of all that have trained."""
         local = self._local
         completed_rounds = local.progress.position.round
         statements = self._statements()

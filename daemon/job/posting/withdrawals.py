@@ -1,6 +1,6 @@
 """Stores and announces this owner's withdrawal from a job, and tracks those of other owners.
 
-A withdrawal's *kind* is DECLINED or WITHDRAWN. Both have the same effect, and differ only in the
+A withdrawal's `kind` is DECLINED or WITHDRAWN. Both have the same effect, and differ only in the
 word that the other owners see.
 
 Rules kept here:

@@ -12,8 +12,8 @@ Rules kept here:
   moment the ledger has at least what was spent; a round that is repeated counts again. With
   `training.delay`, a round is counted during the previous round's exchange, because its first steps
   are taken then;
-- if a limit is reached, or the ledger cannot be written, the round *rests*: it takes no steps and
-  only mixes, which reveals nothing more about the records;
+- if a limit is reached, or the ledger cannot be written, the round rests, which reveals nothing
+  more about the records;
 - after a restore (`daemon.storage.stale_state`), private training waits until the owner states how
   much was spent since the backup;
 - jobs that train at the same time share the owner's limit. A new schedule cannot use the budget

@@ -2,7 +2,6 @@
 
 Start reading at `rounds`.
 
-A round *counts* if it advances the round's number. A peer that is *cut off* from its partners
-repeats the round instead (`RoundCounter.counts` has the exceptions). A round *rests* if it only
-mixes, without steps, as when the privacy budget is used up.
+`RoundCounter.counts` decides whether a round counts, with exceptions for a peer that is cut off. A
+round rests, for example, when the privacy budget is used up.
 """

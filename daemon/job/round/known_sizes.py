@@ -1,7 +1,7 @@
 """Lets the first round wait until this peer knows how many records the other members have.
 
-Some jobs weight each member's model by its number of training records, its *size*. Each member
-announces its size in a notice (`posting.sizes`), and all should begin with the same numbers.
+Some jobs weight each member's model by its size. Each member announces its size in a notice
+(`posting.sizes`), and all should begin with the same numbers.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Shares the members' paces in a job with rounds by the clock.
 
-A member's *pace* is the number of steps that it takes in a round, and is announced in a notice.
-From all paces, each peer computes the *effective steps*: the common number of steps to which the
-members scale their updates (`learner.job.pace`).
+Each member announces its pace in a notice. From all paces, each peer computes the effective steps
+(`learner.job.pace`).
 
 Rules kept here:
 - blocked and revoked members do not count, nor does a notice with an invalid pace;

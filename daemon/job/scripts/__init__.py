@@ -7,6 +7,6 @@ Start reading at `finding`. The leader's script submits each new run from the te
   runs has a name. The job's section [experiment] (`Experiment`) has the number, config and name.
 - A run has several versions if it was interrupted and submitted again. `posted.run` is the id of a
   version, and `experiment.run` the name of a run.
-- A run's *outcome* (`daemon.job.state.run_table.Outcome`) says how it has ended at this peer.
+- A run's `Outcome` (`daemon.job.state.run_table`) says how it has ended at this peer.
 - *Scores* are the evaluation metrics of a run's final model.
 """

@@ -7,9 +7,9 @@ The script asks again until it may attach. The table shows the answers:
     is the current one            attaches                    attaches
     is new, or was interrupted    submits it                  waits, or fetches its model
 
-A *plain* script has neither a config nor a name for its run. It attaches to the job as it is,
-unless that is a run of an experiment, or the script was started with --fresh. That option asks to
-train again from new weights, although an equal run may exist.
+A script with neither a config nor a name for its run (`Request.is_plain`) attaches to the job as it
+is, unless that is a run of an experiment, or the script was started with --fresh. That option asks
+to train again from new weights, although an equal run may exist.
 
 While there is no job, the founder counts as the leader.
 

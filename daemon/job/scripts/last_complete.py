@@ -91,7 +91,7 @@ class LastComplete:
         """Enter the saved model's round into the run's stored outcome, or delete the model if it is
         not needed.
 
-        Call this after the run's owners have been entered into the outcome.
+        Call this after the run's owners have been entered into its `Outcome`.
         """
         table = self._local.run_table
         if (outcome := table.outcome_of(self._run)) is None:

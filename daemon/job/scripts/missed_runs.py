@@ -133,7 +133,7 @@ class MissedRuns:
         """Download the final model of a run that has ended here, and yield the path of a temporary
         file with it.
 
-        Yields None if no neighbour has given a model with the outcome's hash. Raises OSError.
+        Yields None if no neighbour has given a model with the hash in `Outcome`. Raises OSError.
         """
         path = self._checkpoint_path(f"{RECEIVED}final")
         try:
@@ -147,7 +147,7 @@ class MissedRuns:
     async def _download_final(
         self, version: str, outcome: Outcome
     ) -> tuple[str, memoryview] | None:
-        """Ask the donors in order, until one gives a model with the outcome's hash. Returns as
+        """Ask the donors in order, until one gives a model with the hash in `Outcome`. Returns as
         `_download` does. Only a run of the current experiment can be fetched.
         """
         posted = self._board.posted

@@ -172,7 +172,7 @@ class RunOwners:
         self._update(self._owners())
 
     async def follow(self) -> None:
-        """Track why members do not train, and complete the stored outcome after the run's end,
+        """Track why members do not train, and complete the stored `Outcome` after the run's end,
         until cancelled.
         """
         local = self._local

@@ -1,8 +1,8 @@
 """The members that this peer's owner has approved for secure aggregation.
 
 An issuer can create any number of members, all controlled by one party. So a sum hides an update
-only among the members that its owner has approved. A peer takes part only if the sum group has a
-minimum number of them, the *smallest group*.
+only among the members that its owner has approved. A peer takes part only if the sum group has
+enough of them for the smallest group.
 
 Rules kept here:
 - each peer checks each sum group against its own approved members. Others may be in a sum, but do
@@ -11,10 +11,9 @@ Rules kept here:
 - where the owner is not asked, the approval is *open* until this peer masks its first update: the
   members that train the job at that moment become the approved members;
 - an approval is stored for its run, before an update is masked for it;
-- an update *repeats* if training again gives the same values. Two sums over different groups would
-  then reveal a member's update by their difference. So only the members of the last sum count,
-  until the owner approves others. This holds even if some of them have left, and in a later run
-  that continues the model.
+- if updates repeat, two sums over different groups would reveal a member's update by their
+  difference. So then only the members of the last sum count, until the owner approves others. This
+  holds even if some of them have left, and in a later run that continues the model.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The notes that members exchange during a call of `gossipd.average` (`daemon.averaging`).
+"""The notes that members exchange during a call of `average` (`daemon.averaging`).
 
-The caller names each series of means by a *key*. Members that call with the same key first agree on
-a sum group, and then add up their tensors. These fields occur in several notes:
+Members that call with the same key first agree on a sum group, and then add up their tensors. These
+fields occur in several notes:
 - `key`: a digest of the caller's key.
 - `number`: how many means have been computed for this key before.
 - `layout`: the digest of the layout of the sender's tensors.

@@ -1,7 +1,7 @@
 """The interface through which a job uses the overlay: members, links and the mixing graph.
 
 The first job uses `overlay.runtime.Overlay` directly as its `Group`. Each added job has one from
-`daemon.job.added_group`. Here, the members that train the job are called its *learners*.
+`daemon.job.added_group`. `learners` lists the members that train the job.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class Graph(Protocol):
     # The graph that `Group.average_exactly` has asked for, if any.
     @property
     def exact(self) -> Topology | None: ...
-    # Return a learner's partners in round `number`, with their weights.
+    # Return a member's partners in round `number`, with their weights.
     def mixing(self, peer: str, number: int) -> Row: ...
     def learners(self) -> list[str]: ...
 
@@ -91,7 +91,7 @@ class Group(Protocol):
     def set_topology(self, choice: Choice) -> None: ...
     # Let only these members into the mixing graph. None lifts the limit.
     def limit_job(self, members: frozenset[str] | None) -> None: ...
-    # Keep the links of a second graph, which computes the exact average of all learners except
+    # Keep the links of a second graph, which computes the exact average of all `learners` except
     # those in `but`. None removes that graph.
     def average_exactly(self, but: frozenset[str] | None) -> None: ...
     # Send this peer's member entry to all members again. `part` claims a part of a shared data set.

@@ -1,4 +1,4 @@
-"""Stores sudden *drops* of a metric, which show a collapse of the model, and words their warning.
+"""Stores sudden drops of a metric, which show a collapse of the model, and words their warning.
 
 `daemon.job.monitors.collapse` detects them. They are stored because a collapse may be older than
 the rounds that are read after a restart.

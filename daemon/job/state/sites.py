@@ -4,7 +4,7 @@ Rules kept here:
 - a member's site is in its certificate, so only an issuer can give it. A network without
   certificates trusts every peer, and there a member stands for the site that has its name;
 - a site's member is remembered however long it is away, although the member table forgets it;
-- a member that changes its key gets a new id, which its revocation names as the *successor*. The
+- a member that changes its key gets a new id, which its revocation names as the successor. The
   successor keeps the site. Any other revoked member loses it.
 """
 

@@ -1,9 +1,9 @@
 """Counts the members that train a job, or could train it.
 
-A *learner* here is a member whose member entry says that it has a learner process for the job. A
-*trainer* is a live learner that trains now or will soon. The counts combine three sources: the
-member table, the states that neighbours send (`View`), and the notices of all members (`Members`).
-Nothing is cached, so each answer is current.
+A member entry says whether that member has a learner for the job. `Trainers` counts the live
+members that have one, and that train now or will soon. The counts combine three sources: the member
+table, the states that neighbours send (`View`), and the notices of all members (`Members`). Nothing
+is cached, so each answer is current.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ class Trainers:
         """Estimate the live members that train or will train soon, including this peer.
 
         A neighbour counts if its learner is ready. Other members and blocked neighbours count if
-        they are learners and their protocol version is supported, but not while they prepare their
-        records for a base.
+        they have a learner and their protocol version is supported, but not while they prepare
+        their records for a base.
         """
         links = self._overlay.links
         return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
 
     def count_ready(self) -> int:
-        """Count the trainers that are known to be ready for this run and to have its model. A job's
+        """Count the members that are known to be ready for this run and to have its model. A job's
         `training.min_peers` is compared with this number.
         """
         members = self._members()
@@ -68,7 +68,7 @@ class Trainers:
         return self._count_if(lambda peer: peer in linked or peer in unlinked)
 
     def count_others(self) -> int:
-        """Count the other learners, including those that are away now."""
+        """Count the other members with a learner, including those that are away now."""
         return sum(
             member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
             for member in self._overlay.members.members()
@@ -76,7 +76,7 @@ class Trainers:
         )
 
     def live_others(self) -> set[str]:
-        """Return the other live learners, without the blocked members."""
+        """Return the other live members with a learner, except for the blocked ones."""
         others = self._live_learners() - {self._overlay.my_id}
         return {peer for peer in others if not self._trust.blocks(peer)}
 
@@ -109,8 +109,8 @@ class Trainers:
         )
 
     def version_conflict(self) -> str:
-        """Say which learner cannot link because of its protocol version, and which peer to
-        upgrade; '' if there is none."""
+        """Say which member with a learner cannot link because of its protocol version, and which
+        peer to upgrade; '' if there is none."""
         learners = self._live_learners()
         for conflict in self._overlay.version_conflicts():
             if conflict.peer in learners:
@@ -141,8 +141,8 @@ class Trainers:
         return {entry.peer_id for entry in self._overlay.members.live() if entry.learner}
 
     def _count_if(self, is_ready: Callable[[str], bool]) -> int:
-        """Count this peer, the other live learners that pass `is_ready` or are blocked, and the
-        members that have left after their scripts ended.
+        """Count this peer, the other live members with a learner that pass `is_ready` or are
+        blocked, and the members that have left after their scripts ended.
         """
         members = self._members()
         incompatible = {conflict.peer for conflict in self._overlay.version_conflicts()}

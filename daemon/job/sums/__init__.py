@@ -9,8 +9,6 @@ a group. They list the members that it *hears* (whose notes keep arriving), thos
 *approved* as partners in a sum, and those that should *sit out* because they have made sums fail.
 Its *standing* (`SumState`) says how far it has got in the round.
 
-A sum is *open* from the moment when this peer masks, until it is complete or given up. An update
-*counts* if it comes from training steps; an idle member adds zeros, which hide nothing. An update
-*repeats* if training the round again would give about the same values. That is a risk: if two sums
-of such updates differ by one member, their difference is that member's update.
+A sum is *open* from the moment when this peer masks, until it is complete or given up. Only an
+update that comes from training steps counts; an idle member adds zeros, which hide nothing.
 """

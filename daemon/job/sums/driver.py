@@ -7,8 +7,9 @@
 3. `Summed`: the learner has added the sum to its model.
 
 Rules kept here:
-- a member's notes count while its model *fits* this peer's: it has the same tensors and inputs. If
-  notes arrive before the member's state of training, the last note of each kind is kept until then;
+- a member's notes count while its model is compatible with this peer's: it has the same tensors and
+  inputs. If notes arrive before the member's state of training, the last note of each kind is kept
+  until then;
 - a blocked member gets no notes. Nor does any member while this peer is `starting`, because that
   state makes the others forget them;
 - this peer takes part while it trains, waits or catches up. A pause takes effect after an open sum,
@@ -171,8 +172,8 @@ class Driver:
             if peer not in self._standings or self._standings[peer][0].ready != note.ready:
                 self._ready_at[peer] = now
             self._standings[peer] = note, now
-        # If the member's model is not known to fit yet, the note stays stored. `follow` checks the
-        # model, and passes the stored notes on if it fits.
+        # If the member's model is not yet known to be compatible, the note stays stored. `follow`
+        # checks the model, and passes the stored notes on if it is compatible.
         if peer in self._fitting:
             self.handle(events.Received(peer, note))
         else:
@@ -218,8 +219,7 @@ class Driver:
         ]
 
     def _follow_states(self, linked: Collection[str]) -> None:
-        """Pass on the notes of the members whose models fit this peer's, and leave out the
-        others."""
+        """Pass on the notes of the members with compatible models, and leave out the others."""
         own_state = self._local.train_state()
         expected = set()
         for peer in sorted(linked):
@@ -230,7 +230,8 @@ class Driver:
                 continue
             if state.life.is_active:
                 expected.add(peer)
-            # The model has just turned out to fit: pass on the stored notes, the terms first.
+            # The model has just turned out to be compatible: pass on the stored notes, the terms
+            # first.
             if peer not in self._fitting and peer in self._terms:
                 self._fitting.add(peer)
                 self.handle(events.Received(peer, self._terms[peer]))

@@ -11,7 +11,7 @@ about models.
 
 Rules kept here:
 - each update has a new public key, and a request names the requester's key. A key is in one sum at
-  most, and is known before the group is. So the share and the slice can both be requested *ahead*,
+  most, and is known before the group is. So the share and the slice can both be requested ahead,
   before they exist, and then travel at once;
 - a blob is served only to the member that has this key in the sum's group;
 - the sender's offer of a blob names its group. An offer with another size than a slice is refused

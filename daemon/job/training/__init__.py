@@ -8,7 +8,5 @@ sets the activity that the job's status shows.
 - The *first weights* are those from which all scripts of a new run start.
 - A run *gives way* when it is submitted again with the algorithm dpsgd in place of scaffold, so
   that a member with an older release can take part.
-- If members end with different models, the one whose holders have together trained the most rounds
-  *prevails*, and the others adopt it (`daemon.job.posting.final_models`).
 - The *extension* is the study package's work in a job, such as its totals.
 """

@@ -5,7 +5,7 @@ cancel scope `_job_scope`, and repeats. `obey` watches for reasons to end that l
 learner by cancelling the scope, as the owner's commands do. That does not end the run: if the job
 is still the same, the next learner continues from the run's checkpoint.
 
-An *obstacle* is the status that says why no learner is started.
+While no learner is started, the status shows why: the obstacle (`daemon.job.state.status_keeper`).
 
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
@@ -107,8 +107,8 @@ class Supervisor:
         # The job, if it needs nothing at this peer except a place; otherwise None.
         self._runnable: Job | None = None
         self._base = base  # gets the job's pretrained model to this peer
-        # A finished run *rests* if its learner was ended to make room for another job. This has the
-        # run's last status by its name, and at most one entry.
+        # The last status of a finished run whose learner was ended to make room for another job, by
+        # the run's name. This has at most one entry.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False  # whether this peer's owner has stopped training
@@ -161,7 +161,7 @@ class Supervisor:
                 self._stopped = True
                 await self.finish_script("this peer's owner has stopped training")
             # A start also retries the study's failed statistics. These need the learner, so a
-            # finished run must not rest any longer.
+            # finished run must leave `_resting`.
             elif self._extension.try_again():
                 self._resting = {}
             self._stopped = stopped

@@ -1,8 +1,7 @@
 """Keeps a script's template separately from the values that the script has filled in.
 
-When a script starts a run, it fits the template. The values that it fills in are its *fit*, and the
-result is posted as a new version. The next run must start from the template again, and not from the
-last fit.
+When a script starts a run, it fits the template. The result is posted as a new version. The next
+run must start from the template again, and not from the last fit.
 
 The leader stores its template. Every other member derives a template from the posted job, and from
 the leader's notice about what the file left open (`defaults.Choice`). So a member that takes over

@@ -5,8 +5,8 @@ for all earlier kernels. So tensors of one dtype are gathered in one flat tensor
 is copied through pinned memory.
 
 On the CPU, passes over memory cost most. There a large tensor is a bucket by itself,
-and is not copied. It is cut into *pieces*, and all operations are done on one piece while that
-piece is in the cache.
+and is not copied. It is cut into pieces, and all operations are done on one piece while that piece
+is in the cache.
 
 `torch._foreach_*` falls back to a kernel for each tensor unless dtypes and strides are equal. So on
 a device, a bucket keeps each tensor's order in memory, such as `channels_last`.

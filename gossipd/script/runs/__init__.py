@@ -4,6 +4,6 @@ Start reading at `connecting` and `finding`. `run_length` fits the template of a
 script. `config` implements `gossipd.config`, with `arguments`, `config_values` and `credentials`.
 `first_model` and `end_warnings` warn the owner at a run's beginning and end.
 
-Only the leader's script submits runs. The script of every other peer is a *follower*. A *plain*
-script has neither a config nor a name for its run.
+Only the leader's script submits runs. The script of every other peer is a *follower*. A *plain
+script* has neither a config nor a name for its run.
 """

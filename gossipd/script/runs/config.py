@@ -83,9 +83,9 @@ _gives_up_at: dict[int, float] = {}
 def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[str, Any]:
     """Declare the script's settings, and return them with the values of its experiment.
 
-    `defaults` are numbers, truth values and short texts. At the founder, `gossipd run --set
-    lr=0.03` changes one; other values begin another experiment. A partner's script gets the
-    founder's values, and waits until there are some. Without a daemon, the script gets its own.
+    `defaults` are numbers, truth values and short texts. At the leader, `gossipd run --set lr=0.03`
+    changes one; other values begin another experiment. Another peer's script gets the leader's
+    values, and waits until there are some. Without a daemon, the script gets its own.
 
     `config(args, "lr", "epochs")` takes these defaults from argparse's namespace, and also sets the
     experiment's values there. `data_dir` is the daemon's data directory, as in `gossipd.attach`. It

@@ -13,7 +13,7 @@ by all sites except the one whose records it predicts. CONSTANT is each site's c
 
 In the plural, `groups` are groups of records. A *question* is one yes/no prediction, such as "is
 this record of class 3?", or one predicted number. Two classes are a single question, and a
-multi-label task has one for each label. An *event* is a record whose true answer is yes.
+multi-label task has one for each label. The events are the records whose true answer is yes.
 """
 
 from __future__ import annotations

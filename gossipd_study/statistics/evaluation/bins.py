@@ -45,7 +45,7 @@ class Bins:
         return self.events + self.others
 
     def merge_into_points(self, points: int, min_records: int) -> Integers:
-        """Merge neighbouring bins into roughly `points` points of a plot; return each bin's point.
+        """Join neighbouring bins into roughly `points` points of a plot; return each bin's point.
 
         The points have similar numbers of records, and each at least `min_records`."""
         remaining = int(self.sizes.sum())

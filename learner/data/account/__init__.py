@@ -1,4 +1,4 @@
-"""The *account*: all in an owner's files that is left out or changed before the model sees it.
+"""The account of what is left out or changed in an owner's files before the model sees them.
 
 The commands `gossipd init` and `gossipd data check` print the account at their end. It quotes cells
 and file names, so it is only for the owner. It never goes into the job or to other peers.

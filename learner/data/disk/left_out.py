@@ -91,7 +91,7 @@ BY_SUFFIX = {
 
 
 class LeftOut:
-    """Counts of the files, folders and links that are not used, by the reason."""
+    """Counts of the files, folders and symbolic links that are not used, by the reason."""
 
     def __init__(self) -> None:
         self._counts = Counter[tuple[str, str, Message]]()
@@ -100,7 +100,7 @@ class LeftOut:
     def add(
         self, path: Path, reason: Message, *, what: str = FILE, verdict: str = NOT_USED
     ) -> None:
-        """Count a file, a folder or a link."""
+        """Count a file, a folder or a symbolic link."""
         key = what, verdict, reason
         self._counts[key] += 1
         if self._counts[key] <= NAMED:

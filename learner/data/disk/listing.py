@@ -5,9 +5,9 @@ NO_MESSAGE is false in a condition, and means that there is no reason to leave a
 Rules kept here:
 - which files are used depends on the version of the preparation, because it decides which files are
   held out, and that must not change for an existing job. Versions 1 and 2 select by the ending, and
-  follow no link to a folder. The unused files are counted for them too;
-- version 3 follows links, but never to a folder that contains the data or the link. A picture that
-  several links lead to is used once, at its real path if that is among them;
+  follow no symbolic link to a folder. The unused files are counted for them too;
+- version 3 follows symbolic links, but never to a folder that contains the data or the link. A
+  picture that several links lead to is used once, at its real path if that is among them;
 - only headers are read. A damaged picture stays in the list, so that the error names it when it is
   read.
 """
@@ -49,10 +49,10 @@ class Listing:
 
 @dataclass(frozen=True, slots=True)
 class _Entry:
-    """A file, folder or link that the walk has found."""
+    """A file, folder or symbolic link that the walk has found."""
 
     path: Path
-    real: str  # the path with all links resolved
+    real: str  # the path with all symbolic links resolved
     folder_index: int | None  # of the requested folder that it is in; None if it is in none
     what: str = FILE  # FILE, FOLDER or LINK
     is_hidden: bool = False
@@ -90,7 +90,8 @@ def listed(
         elif entry.problem:
             listing.left_out.add(file, entry.problem, what=entry.what)
         elif entry.folder_index is None or entry.is_hidden:
-            # Decide after the walk, because a link in a class folder may lead to this file.
+            # Decide after the walk, because a symbolic link in a class folder may lead to this
+            # file.
             outside_or_hidden.append(entry)
         elif is_old:
             listing.left_out.add(file, _why_unused_by_old_version(file, advice))
@@ -102,7 +103,7 @@ def listed(
     # The folders that directly contain class folders.
     parents = {folder.parent for folder in folders} | {root}
     for entry in outside_or_hidden:
-        if entry.real not in used_real_paths:  # otherwise it is used through a link
+        if entry.real not in used_real_paths:  # otherwise it is used through a symbolic link
             listing.left_out.add(entry.path, _why_outside_or_hidden(entry, parents))
     for files in listing.pictures:
         # Compare the paths' components as strings, because Windows' paths ignore case.
@@ -186,7 +187,7 @@ def _why_unused_by_old_version(file: Path, advice: str) -> Message:
     if not form and suffix not in formats.SUFFIXES:
         return reasons.UNKNOWN
     # The file is a picture that a newer version would read. If even version 1 knows its ending, it
-    # was skipped because it is behind a link to a folder.
+    # was skipped because it is behind a symbolic link to a folder.
     what = form or ("a linked folder" if suffix in formats.FIRST_SUFFIXES else suffix)
     return Message(
         f"{what} is read only with data.preparation = {BY_RECORD}",
@@ -206,13 +207,14 @@ def _why_outside_or_hidden(entry: _Entry, parents: set[Path]) -> Message:
 
 
 def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
-    """Yield all files, and the folders and links that cannot be entered.
+    """Yield all files, and the folders and symbolic links that cannot be entered.
 
     The walk is depth-first. Links are followed only when no other entry waits, so that a picture is
     found at its real path before it is found through a link.
     """
     folder_indices = {folder: folder_index for folder_index, folder in enumerate(folders)}
-    # Outside the requested folders, a link to a folder is followed only if it is one of these.
+    # Outside the requested folders, a symbolic link to a folder is followed only if it is one of
+    # these.
     needed = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
     waiting = [_Entry(root, top, folder_indices.get(root), FOLDER)]
@@ -247,7 +249,8 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             why = _why_unlistable(entry, error)
             yield _Entry(entry.path, entry.real, entry.folder_index, FOLDER, problem=why)
             continue
-        # Queue the folder's links for later, except hidden links and links to unneeded folders.
+        # Queue the folder's symbolic links for later, except hidden links and links to unneeded
+        # folders.
         for child in children:
             if child.what != LINK:
                 continue
@@ -301,7 +304,7 @@ def _is_link(entry: os.DirEntry[str]) -> bool:
 
 
 def _followed(link: _Entry, top: str) -> _Entry:
-    """Resolve a link to an entry for its target. `top` is the real path of the whole data
+    """Resolve a symbolic link to an entry for its target. `top` is the real path of the whole data
     folder.
     """
     real = os.path.realpath(link.real)
@@ -317,7 +320,7 @@ def _followed(link: _Entry, top: str) -> _Entry:
 
 
 def _why_missing(real: str) -> Message:
-    """Say why a link's target cannot be seen: access is forbidden, or the link is broken."""
+    """Say why a symbolic link's target cannot be seen: access is forbidden, or it is gone."""
     try:
         os.stat(real)
     except PermissionError:

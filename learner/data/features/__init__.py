@@ -2,7 +2,7 @@
 
 Start at `bases`, which chooses between `frozen` and `prepared` (for a base that is fine-tuned).
 Both are an `Encoding` (`learner.data.disk.encoding`). A `Look` has the job's settings for decoding
-pictures, and a *reader* stands in for a tensor that is too large for memory.
+pictures. `learner.data` has further terms, such as reader.
 
 Three hashes describe a record:
 - its *key* is a hash of its content, under which its features are cached;

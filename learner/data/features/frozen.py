@@ -1,6 +1,6 @@
 """Computes and caches the features of a frozen base, which are the inputs of the head.
 
-The cache (`Store`) maps stamps to keys, and keys to *values*: a record's features followed by its
+The cache (`Store`) maps stamps to keys, and keys to values: a record's features followed by its
 pixel hash, as bytes.
 
 Rules kept here:

@@ -3,9 +3,9 @@
 Start at `split`. `records` identifies records, `drawing` makes a new split, `history` stores it,
 and `changes` carries it over to changed data.
 
-Terms:
+Terms, beside those of `learner.data`:
 - A record's *side* is training, held out or unused.
-- A record's *key* is a digest of its inputs, and a *group* is always a group of records.
+- A record's *key* is a digest of its inputs.
 - A *unit* is a set of records that must stay on one side: a group, equal records, or a single
   record.
 - The *history* of a run's split has each record's side, and the digests by which the record is

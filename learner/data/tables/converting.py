@@ -1,9 +1,9 @@
 """Converts one column of a table to its kind in the job, and reports what is wrong with it.
 
 *Odd* cells are neither empty nor of the column's kind. A numeric column's *levels* are its numbers,
-if the job lists them. A category may have hash *buckets*, which take the values that the job does
-not list. `known` is always a sample of a column's numbers, without the missing ones. `suspicions`
-has the statistical tests.
+if the job lists them. A category may have hash buckets, which take the values that the job does not
+list. `known` is always a sample of a column's numbers, without the missing ones. `suspicions` has
+the statistical tests.
 
 For example, the job lists the values "female" and "male", and the owner's table has "f" and "m".
 The owner then writes `sex = {female = "f", male = "m"}` under [data.values]. An empty entry,

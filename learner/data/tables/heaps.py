@@ -4,7 +4,7 @@ A heap is probably a code, such as 300 for an age over 89, 0 for a blood pressur
 taken, or the day 1970-01-01. Real measurements become rare towards the ends of their range, and
 seldom repeat there. `suspicions` asks the owner about each heap.
 
-The *gap* between a heap and the *rest* of the values must be large compared with each of three
+The *gap* between a heap and the rest of the values must be large compared with each of three
 things:
 - the spread of the rest. Otherwise the value is just an end of the scale, such as a cost of 0;
 - the length of the rest's tail. Otherwise it is a large value of a skewed amount;
@@ -18,7 +18,7 @@ import numpy
 from learner.data.tables.files.cells import Numbers, Places
 
 # A heap normally has at least this many rows. Two equal outliers can happen by chance; they count
-# only if the gap exceeds twice the rest's *span*, its largest minus its smallest value.
+# only if the gap exceeds twice the rest's range, its largest minus its smallest value.
 MIN_ROWS = 3
 MIN_OTHER_ROWS = 10  # the rest must have at least this many rows
 MIN_MEASURED = 10  # a column with fewer distinct values may have doses, or the answers on a form

@@ -1,5 +1,7 @@
-"""Defines `MatchedTable`, the result of `matching.fit`. Its dictionaries are keyed by the job's
-names."""
+"""Defines `MatchedTable`, the result of `matching.fit`.
+
+Its dictionaries are keyed by the job's names.
+"""
 
 from __future__ import annotations
 

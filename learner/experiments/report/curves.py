@@ -1,6 +1,6 @@
 """Plots an experiment's accuracy and consensus distance over the rounds, one line for each setting.
 
-The consensus distance says how far the peers' models are apart (`Figures.distance`).
+`Figures.distance` has the consensus distance.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Lists the names and parameters of ByzFL's aggregators, to check a job without importing torch.
 
-ByzFL is a library of robust rules. An *aggregator* combines the neighbours' models into one model;
-a *pre-aggregator* transforms them before that. A job selects one with a table
-{"name": …, "parameters": {…}}, here called `info`.
+ByzFL is a library of robust rules. `learner.aggregation` explains its aggregators and
+pre-aggregators. A job selects one with a table {"name": …, "parameters": {…}}, here called `info`.
 
 The names are from byzfl 0.0.11. gossipd adds the parameter `seed` where ByzFL uses torch's global
 generator. `learner.aggregation.byzfl` asserts that these tables match its classes.

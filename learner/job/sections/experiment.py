@@ -13,7 +13,7 @@ EXPERIMENTS_SINCE = 21  # the protocol version
 
 @dataclass(frozen=True, slots=True)
 class Experiment:
-    """The founder's training script fills this in; leave it out of a job file (gossipd manual
+    """The leader's training script fills this in; leave it out of a job file (gossipd manual
     scripts)."""
 
     number: int = setting(

@@ -1,4 +1,4 @@
-"""The *codebook* of a table: each column's description, and labels such as 1 = "female".
+"""The codebook of a table: each column's description, and labels such as 1 = "female".
 
 It comes from the owner's files, such as an SPSS file or a REDCap dictionary.
 """

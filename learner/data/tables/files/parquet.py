@@ -2,8 +2,8 @@
 
 Reading a chunk loads all distinct texts of its row group, so a column of ids needs more memory.
 
-*Nested* fields, which have lists or structures, are left out; all others are *plain*. A duration
-becomes a number of days, whatever its stored unit.
+*Nested* fields, which have lists or structures, are left out; all others are *plain fields*. A
+duration becomes a number of days, whatever its stored unit.
 """
 
 from __future__ import annotations

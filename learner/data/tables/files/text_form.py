@@ -1,6 +1,6 @@
 """Detects the form of a table in a text file, so that `text_files` can read all of it.
 
-The *sample* here is the file's beginning. It shows the encoding, the separator, the header
+The file's beginning serves as a sample. It shows the encoding, the separator, the header
 (`headings`), the decimal mark, and which columns are numbers. For example:
 
     Export of ward 3        a title, which is a preamble
