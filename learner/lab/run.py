@@ -78,7 +78,7 @@ class Outcome:
     """The result of a run.
 
     `metrics`, `constant`, `main` and `warning` describe the models after the last round. They are
-    empty in runs that earlier releases have stored. `constant` is about the constant answer.
+    empty in runs that earlier releases have stored.
     """
 
     job: Job
