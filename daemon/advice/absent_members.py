@@ -25,9 +25,7 @@ def has_expired(table: Membership, member: Member) -> bool:
 
 
 def expired_former(table: Membership) -> list[Member]:
-    """Return the former members whose last known certificates have expired, the longest absence
-    first.
-    """
+    """Return the former members whose certificates have expired, the longest absence first."""
     now = time.time()
     return [former.member for former in table.former if former.expires_at <= now][-MAX_LISTED:]
 
@@ -40,8 +38,7 @@ def examine_absent(node: Node) -> Iterator[Finding]:
     """
     table = node.overlay.table
     now = time.time()
-    # With an expired certificate, this peer has no links, so its knowledge of the others is
-    # outdated.
+    # With an expired certificate, this peer has no links, and so no news of the others.
     if table.has_expired(table.me):
         return
     absent = [(former.member, former.expires_at <= now) for former in table.former]
@@ -75,7 +72,6 @@ def examine_absent(node: Node) -> Iterator[Finding]:
 
 
 def _names(entries: Sequence[MemberEntry]) -> str:
-    """List the names and ids of the last few members, and the number of the others."""
     names = ", ".join(f"{e.name} ({short(e.peer_id)})".strip() for e in entries[-MAX_NAMED:])
     more = len(entries) - MAX_NAMED
     return f"{names} and {more} more" if more > 0 else names

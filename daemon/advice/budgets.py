@@ -18,10 +18,10 @@ LIMIT = "to limit all jobs together, write epsilon under [privacy] in {file}, an
 
 
 def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
-    """Build the message that the owner reads before a new run spends its ε. The new run is the
-    current run, or the job `drafted` if that is given.
+    """Tell the owner how the ε of a new run adds to that of earlier runs, and name the owner's
+    limit. The message is empty unless the job is private.
 
-    Reads the store.
+    The new run is the current one, or the job `drafted` if that is given. Reads the store.
     """
     settings = drafted or (job.posted.job if job.posted else None)
     new_run = "" if drafted else job.run
@@ -44,7 +44,6 @@ def of_new_run(job: LocalJob, *, drafted: Job | None = None) -> Message:
         )
     if not earlier_count:
         return Message(limit_text)
-    # Give an upper bound of the total if every ε is known. Otherwise say where to find the total.
     total: Remedy | str
     spent = _sum_of_epsilons(store, earlier_runs)
     if spent is None:
@@ -67,7 +66,7 @@ def _sum_of_epsilons(store: JobStore, runs: set[str]) -> float | None:
     The accountant's total is lower, but it needs PyTorch and takes seconds.
     """
     epsilons = {}
-    # The runs that another run continues. Their ε is already included in that run's ε.
+    # A run's ε includes that of the run which it continues, so the earlier run is not added again.
     continued = set()
     for run in runs:
         tally = read_tally(store, run)
@@ -80,7 +79,7 @@ def _sum_of_epsilons(store: JobStore, runs: set[str]) -> float | None:
 
 def unlimited(job: LocalJob) -> Message | None:
     """Return a warning if later versions of a private job would each spend more ε, without a new
-    approval and without a limit; otherwise None.
+    approval and without a limit.
     """
     board = job.board
     posted = job.posted

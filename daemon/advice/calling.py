@@ -1,13 +1,12 @@
 """Runs the shell command in the setting `node.notify` when something needs the owner's attention.
 
-An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it. A finding
-describes it.
+An *occasion* is a kind of problem (`OCCASIONS`) together with the job that has it.
 
 Rules kept here:
 - the command runs once when an occasion has lasted for LASTS_S. It runs again only if the occasion
   ends and comes back;
-- the description goes to the command's standard input as JSON. It never becomes part of the command
-  line, because it contains names that other members have chosen;
+- the finding that describes the occasion goes to the command's standard input as JSON. It never
+  becomes part of the command line, because it contains names that other members have chosen;
 - a command that fails or hangs is reported, and disturbs nothing else.
 """
 
@@ -53,15 +52,13 @@ Occasion = tuple[str, str]  # one of OCCASIONS, and the name of its job or ''
 def occasions(node: Node) -> Iterator[tuple[Occasion, Finding]]:
     """Yield each occasion that needs the owner now, with the finding that describes it."""
     jobs = node.catalogue.trained() or [node.catalogue.usual()]
-    # This peer was revoked, or another daemon runs with this peer's key.
     if (identity_problem := exclusion(node) or duplicate(node)) is not None:
         yield (LEFT_OUT, ""), identity_problem
     if exclusion(node) is None:
         for job in jobs:
             for kind, finding in _occasions_of_job(job):
-                # With several jobs, the finding has to say which job it is about.
                 yield (kind, job.name), in_job(finding, job) if len(jobs) > 1 else finding
-    # This peer has lost all others. The first job that says so is enough.
+    # Being cut off concerns the whole peer, so it is reported once, and not for each job.
     if (separated := next(filter(None, map(cut_off, jobs)), None)) is not None:
         yield (CUT_OFF, ""), Finding("network", "problem", separated.message)
     has_certificate = node.signer is not None
@@ -81,9 +78,9 @@ def _occasions_of_job(job: LocalJob) -> Iterator[tuple[str, Finding]]:
         yield APPROVE if needs_approval else LEFT_OUT, problem
     if collapse := next(collapsed(job), None):
         yield WORSE, collapse
-    elif progress.standing == "behind":  # the model loses against a constant prediction
+    elif progress.standing == "behind":
         yield WORSE, next(no_better(job))
-    elif progress.health.worse:  # a message that says how much the model has got worse
+    elif progress.health.worse:
         yield WORSE, Finding("training", "problem", Message(str(progress.health.worse)))
 
 
@@ -108,7 +105,7 @@ async def call_owner(node: Node) -> None:
 
 
 async def _call(node: Node, command: str, occasion: str, finding: Finding, job: str = "") -> None:
-    """Run the command with one occasion, and the name of its job if it has one."""
+    """Run the command, and report the event `owner.called`, whose `failed` is '' on success."""
     payload = {
         "occasion": occasion, "found": finding.found, "remedy": finding.remedy,
         "name": node.overlay.members.me.name, "peer": node.overlay.my_id,

@@ -6,7 +6,7 @@ its links, and without this warning the owner would not know why.
 Rules kept here:
 - the clock is compared with the neighbours' clocks (`overlay.membership.clocks`). If it is so far
   behind that no link comes up, it is compared with the start of the peer's own certificate;
-- the warning comes once, and only if the clock stays wrong, because NTP may be about to set it.
+- the warning comes only if the clock stays wrong, because NTP may be about to set it.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ SET_CLOCK = f"set it, or have the network set it ({shell.command('set clock')})"
 class ClockState:
     """The error of this machine's clock."""
 
-    ahead_s: float | None  # negative if the clock is behind, None if that is unknown
+    ahead_s: float | None  # negative if the clock is behind; None if the error is unknown
     difference: str = ""  # the error in words if it is too large; otherwise ''
 
     @property
@@ -46,9 +46,7 @@ class ClockState:
 
 
 def look_at_clock(node: Node) -> ClockState:
-    """Compare this machine's clock with the neighbours' clocks or, without neighbours, with the
-    start of this peer's certificate.
-    """
+    """Estimate the clock's error. Without neighbours, only a clock that is behind is noticed."""
     ahead_s = node.overlay.clock_ahead_s()
     if ahead_s is None and node.signer is not None:
         early_s = node.signer.certified.begins_at - time.time()
@@ -63,9 +61,7 @@ def look_at_clock(node: Node) -> ClockState:
 
 
 async def watch_clock(node: Node) -> None:
-    """Warn once if the clock stays wrong, and warn again only after it has been right in between.
-    Runs until cancelled.
-    """
+    """Warn once for each period in which the clock is wrong. Runs until cancelled."""
     wrong_since = None
     warned = False
     while True:

@@ -1,11 +1,9 @@
 """Builds the details that an owner reads before approving a job, in the terminal or on the page.
 
-`terms` is the entry point. Its details follow the short text of `consent_summary`. `what_was_read`
-builds the arguments of `job.approve`, so that the owner approves only the members, data and code
-that were shown.
+`terms` is the entry point. Its details follow the short text of `consent_summary`.
 
 Most functions take an `answer`: the reply of the API method `job.show`. It may come from a daemon
-of an earlier release, so some keys may be missing.
+of an earlier release, so some keys may be missing. `gossipd.api.approval.ShownJob` explains them.
 """
 
 from __future__ import annotations
@@ -90,18 +88,18 @@ def waits_for_owner(answer: ShownJob) -> bool:
 
 
 def on_growth(answer: ShownJob) -> str:
-    """Return the warning about what an approval of later versions lets a closed study reveal when
-    records are added; '' for other jobs.
+    """Warn that a standing approval of a closed study also covers added records, which its totals
+    can reveal. Returns '' for other jobs.
 
-    In an open study, such an approval covers any change of the records.
+    In an open study, a standing approval covers any change of the records, and not only additions.
     """
     is_closed = answer["job"].get("study", {}).get("closed")
     return GROWTH if answer.get("totals") and is_closed else ""
 
 
 def what_was_read(answer: ShownJob) -> ApprovalParams:
-    """Return the arguments of `job.approve` that name exactly what the owner was shown: members,
-    data and code.
+    """Return the arguments of `job.approve` that name the members, data and code that the owner was
+    shown. So what changes while the owner reads is not approved.
     """
     params = shown_members(answer) | shown_data(answer)
     if code := answer.get("code"):
@@ -110,9 +108,7 @@ def what_was_read(answer: ShownJob) -> ApprovalParams:
 
 
 def shown_data(answer: ShownJob) -> ApprovalParams:
-    """Return the argument that names the change of the data that was shown, so that a later change
-    is not approved with it.
-    """
+    """Return the argument `data_digest`, unless the daemon is too old to know it."""
     if not has_key(answer, "data_change"):
         return {}
     change = answer["data_change"]
@@ -120,9 +116,7 @@ def shown_data(answer: ShownJob) -> ApprovalParams:
 
 
 def shown_members(answer: ShownJob) -> ApprovalParams:
-    """Return the argument that lists the members that were shown, so that a member that joins
-    meanwhile is not approved.
-    """
+    """Return the argument `members`, if the job has secure aggregation."""
     sums = answer.get("sums")
     return {"members": [member["peer"] for member in sums["members"]]} if sums else {}
 
@@ -176,10 +170,8 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
 
 
 def _sandbox_lines(brought: BroughtCode) -> list[str]:
-    """Lines that say what the code can do on this machine, and what it cannot."""
     not_prevented = brought["not_prevented"]
     gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
-    # There is no sandbox at all.
     if NOT_CONFINED in not_prevented:
         return [f"{gaps_sentence} It can do all that you can."]
     # A daemon of an earlier release does not say what the code can read.
@@ -197,8 +189,7 @@ def _sandbox_lines(brought: BroughtCode) -> list[str]:
 def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
     """Return the labelled lines that the owner is asked to approve, by the title of each section.
 
-    `neighbours` is this peer's current number of neighbours. `on_page` selects the wording for the
-    page.
+    `neighbours` is this peer's current number of neighbours.
     """
     job = answer["job"]
     leader = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
@@ -248,7 +239,6 @@ def _is_statistics_only(job: dict[str, Any]) -> bool:
 
 
 def _what_is_trained(job: dict[str, Any]) -> str:
-    """Name the model, the number of rounds, and how long each round trains."""
     if _is_statistics_only(job):
         return "no model"
     training = job["training"]
@@ -265,7 +255,6 @@ def _what_is_trained(job: dict[str, Any]) -> str:
 
 
 def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
-    """Say what leaves this machine, and who gets it."""
     job = answer["job"]
     if _is_statistics_only(job):
         return "your part of the totals, to the study's sites"
@@ -286,14 +275,12 @@ def _what_is_sent(answer: ShownJob, neighbours: int) -> str:
 
 
 def _gradients(answer: ShownJob) -> str | None:
-    """Say who gets the mean gradient; None if the job sends none."""
     if not sends_gradients(answer["job"]):
         return None
     return GRADIENTS if answer.get("sums") else f"{GRADIENTS}. {ONLY_PARTNERS}"
 
 
 def _privacy_guarantee(answer: ShownJob, *, on_page: bool) -> str:
-    """Say what differential privacy guarantees, or what it means that the job has none."""
     job = answer["job"]
     privacy = job["privacy"]
     if privacy["mechanism"] == "none":
@@ -352,7 +339,6 @@ def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: lis
     """List the columns that the model predicts, and at most `most` of its inputs. Leave out the
     `unmeasured` inputs, which this owner's data lack.
     """
-    # The model does not read the UNSEEN kinds of columns.
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     input_names = [name for name in used if name not in predicted and name not in unmeasured]
@@ -362,9 +348,7 @@ def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: lis
 
 
 def lacking(answer: ShownJob) -> str | None:
-    """Name the job's input columns that this owner's data lack, and say what follows from that.
-    Returns None if no column is missing.
-    """
+    """Name the job's input columns that this owner's data lack, and say what follows from that."""
     columns = answer["job"]["data"].get("columns") or {}
     statistics = answer["job"].get("statistics", {})
     inputs = {
@@ -376,7 +360,6 @@ def lacking(answer: ShownJob) -> str | None:
     regression_terms = statistics.get("terms") or [
         name for name, kind in inputs.items() if kind in KINDS
     ]
-    # `unmeasured` has the columns that this owner's data lack.
     missing_names = [
         name for name in answer.get("unmeasured", ()) if name in inputs or name in regression_terms
     ]
@@ -391,9 +374,6 @@ def lacking(answer: ShownJob) -> str | None:
 
 
 def _changes_since_approval(answer: ShownJob) -> str | None:
-    """Say what has changed since the owner's last approval in this network; None if there was no
-    such approval.
-    """
     # `amendments` are a study's changes, already worded for an owner.
     if amendments := answer.get("amendments"):
         return " ".join(amendments)

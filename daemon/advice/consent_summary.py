@@ -3,10 +3,8 @@
 The terminal and the page show these same sentences. The details from `consent.terms` follow in a
 collapsed section.
 
-`warnings` and `summary` are the entry points. Most other functions return one sentence, or '' if
-they have nothing to say. `answer` is the reply of the API method `job.show`, and `job` is the dict
-of settings in it. The reply may come from a daemon of an earlier release, so some keys may be
-missing.
+`warnings` and `summary` are the entry points. `answer` is the reply of `job.show`, as in `consent`,
+and `job` is the dict of settings in it.
 
 Rules kept here:
 - no sentence says that records stay secret, because models and totals can reveal them;
@@ -66,9 +64,7 @@ WITHDRAWING = "You can withdraw at any time, but you cannot take back what was s
 
 
 def warnings(answer: ShownJob) -> list[str]:
-    """Return the warnings that the owner must read before all else. A change of the data comes
-    first.
-    """
+    """Return the warnings that the owner must read before all else."""
     job = answer["job"]
     change = answer.get("data_change")
     sentences = [change["text"] if change else None]
@@ -79,7 +75,6 @@ def warnings(answer: ShownJob) -> list[str]:
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
     elif answer.get("restored"):
         sentences.append(RESTORED)
-    # The job asks to share figures that rest on fewer records than the owner's minimum.
     if request := answer.get("lower_threshold"):
         sentences.append(on_threshold(request, is_open=bool(open_threshold(answer))))
     if answer.get("code"):
@@ -95,7 +90,6 @@ def warnings(answer: ShownJob) -> list[str]:
     if reason := answer.get("no_regression"):
         sentences.append(f"{reason[0].upper()}{reason[1:]}.")
     sentences.append(_free_text(job))
-    # Last, what is missing here: columns of the data, and libraries that the base needs.
     sentences.append(lacking(answer))
     if base := answer.get("base"):
         sentences.append(base.get("lacks"))
@@ -103,9 +97,7 @@ def warnings(answer: ShownJob) -> list[str]:
 
 
 def summary(answer: ShownJob) -> list[str]:
-    """Return the sentences of the summary: who gets what, what has changed, and what the data are
-    used for.
-    """
+    """Return the sentences on who gets what, what has changed, and what the data are used for."""
     sentences = [
         _recipients(answer),
         _weights(answer),
@@ -173,7 +165,6 @@ def _expected_sites(job: dict[str, Any]) -> list[str]:
 
 
 def _recipients(answer: ShownJob) -> str:
-    """Say who can get models and results from this peer."""
     job = answer["job"]
     study = job.get("study", {})
     sites = ", ".join(study.get("sites", ()))
@@ -194,8 +185,6 @@ def _weights(answer: ShownJob) -> str:
     job = answer["job"]
     if not _trains(job):
         return ""
-    # The text has three parts: what is sent, what a secure sum hides of it, and what the noise of
-    # differential privacy hides.
     text = "The recipients get what the model learns from your records"
     if sends_gradients(job):
         text += ", and their mean gradient in each round" + ("," if answer.get("sums") else "")
@@ -225,7 +214,6 @@ def _sum_sentences(sums: SecureSums | None) -> list[str]:
 
 
 def _totals(answer: ShownJob) -> str:
-    """Summarize what the study's totals can reveal."""
     if not answer.get("totals"):
         return ""
     job = answer["job"]
@@ -265,7 +253,6 @@ def _figures_of_site(job: dict[str, Any]) -> str:
 
 
 def _budget(answer: ShownJob) -> str:
-    """Say what earlier runs and the owner's limit mean for the job's privacy budget ε."""
     budget = answer.get("budget")
     return f"Privacy: {budget}." if budget else ""
 
@@ -281,8 +268,8 @@ def _free_text(job: dict[str, Any]) -> str:
             " its outcome."
         )
     name = job["model"]["name"]
-    # A name with a colon refers to a user's code. If such code reads the data, or the columns are
-    # attached and not listed in the job, it is not known whether there is free text.
+    # The job does not show its kinds of columns if it has only their hash (`attached`), or if a
+    # user's code reads the data. Such code is a script, or a model whose name has a colon.
     is_own_model = name == "script" or ":" in name
     if job["data"].get("attached") or (is_own_model and not columns):
         return "If the model reads free text, it can reveal that text, names included."
@@ -298,7 +285,7 @@ def _changes(answer: ShownJob) -> list[str]:
             return [*amendments, "The study is run again; nothing else in its plan has changed."]
         return list(amendments)
     changes = answer.get("changes")
-    # If only changed records wait for approval, the last approved job may be the current job.
+    # Say nothing without an earlier approval, or if only the data have changed.
     if changes is None or (not changes and answer.get("data_change")):
         return []
     # Each change is a text that begins with its key, such as "study.sites: …". An earlier release
@@ -316,7 +303,8 @@ def _changes(answer: ShownJob) -> list[str]:
         sentences.append(f"The list of sites has changed: {sites}.")
     if "study.without" in change_by_key:
         sentences.append(f"The study now waits for {', '.join(_expected_sites(answer['job']))}.")
-    # End with the other changes, or say that there are none. A new seed means a repeat.
+    # End with the other changes, or say that there are none. A new seed means that the study is
+    # repeated.
     if listed_keys:
         listed = _listed([change_by_key[key] for key in listed_keys], separator="; ")
         sentences.append(f"Changed since your last approval: {listed}.")
@@ -330,16 +318,13 @@ def _changes(answer: ShownJob) -> list[str]:
 
 
 def _rank_of_change(key: str) -> list[bool]:
-    """Return a sort key that puts the changes of DECISIVE_SECTIONS first."""
     return [not key.startswith(section) for section in DECISIVE_SECTIONS]
 
 
 def _use_of_data(answer: ShownJob) -> str:
-    """Say which of the owner's data the job uses, and which columns it predicts from which."""
     data = answer["job"]["data"]
     columns = data.get("columns") or {}
-    # The model does not read the UNSEEN kinds of columns. `unmeasured` are the columns that this
-    # site's data lack.
+    # `unmeasured` are the columns that this site's data lack.
     used = [name for name, column in columns.items() if column.get("kind") not in UNSEEN]
     outcomes = [name for name in used if columns[name].get("predict")]
     inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]

@@ -1,7 +1,6 @@
 """Findings on what delays training: a stalled peer, a long wait, a straggler or a slow line.
 
-A peer is *stalled* if its training makes no progress. `progress.results.merged` is None until the
-merge begins.
+A peer is *stalled* if its training makes no progress.
 """
 
 from __future__ import annotations
@@ -29,16 +28,13 @@ ASK_THERE = Remedy(
 
 
 def hold_up(job: LocalJob) -> Finding | None:
-    """Report a stalled peer (this peer or another), or a round that has waited unusually long.
-    Returns None if there is neither.
-    """
+    """Report a stalled peer (this peer or another), or a round that has waited unusually long."""
     local = job.local
     progress = local.progress
     if progress.health.stall is not None:
         return Finding("progress", "problem", _own_stall(job, progress.health.stall.since))
     if not progress.state.is_active:
         return None
-    # Another member is stalled. Say what that means for the others.
     if local.members.stalled:
         text = f"training makes no progress at {local.names_of(local.members.stalled)}"
         if progress.state is State.WAITING:
@@ -52,7 +48,6 @@ def hold_up(job: LocalJob) -> Finding | None:
         else:
             effect = "the others wait for it a limited time"
         return Finding("progress", "problem", Message(text, effect, ASK_THERE))
-    # Nobody is stalled. Report a wait only if it is unusually long.
     waits = progress.waits
     if not waits.awaited or progress.state is not State.TRAINING:
         return None
@@ -71,7 +66,7 @@ def _is_needed(job: LocalJob) -> bool:
     local = job.local
     if job.posted is None or local.progress.results.merged is not None:
         return False
-    # Stalled members that the rounds do not skip yet are still counted as ready.
+    # `count_ready` still counts a stalled member until the rounds skip it (`left_out`).
     still_counted = local.members.stalled - local.members.left_out
     return local.trainers.count_ready() - len(still_counted) < job.posted.job.peers_needed
 
@@ -95,9 +90,7 @@ def _own_stall(job: LocalJob, since: float) -> Message:
 
 
 def slower_peers(job: LocalJob) -> Finding | None:
-    """Name the peer for which this peer waits much of its time, and the setting that would help.
-    Returns None if there is no such peer.
-    """
+    """Name the peer for which this peer waits much of its time, and the setting that would help."""
     progress = job.local.progress
     waits = progress.waits
     is_training = progress.state is State.TRAINING and progress.results.merged is None
@@ -123,11 +116,9 @@ def slow_transfers(job: LocalJob) -> Finding | None:
     is_training = progress.state is State.TRAINING and progress.results.merged is None
     if not is_training or (time := time_to_json(job)) is None:
         return None
-    # A connection is so slow that the rounds go on without it; the value is the text about that.
     if time["too_slow"]:
         page = "rounds go on without a site whose connection is too slow"
         return Finding("lines", "note", Message(time["too_slow"], page=page))
-    # Otherwise report only if transfers are what limits the speed of training.
     if progress.time_use.limit(is_over=False) is not Limit.TRANSFERS:
         return None
     share = f"steps take {100 * (time['steps_share'] or 0):.0f} % of the time"

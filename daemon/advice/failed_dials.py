@@ -1,7 +1,7 @@
 """The doctor's findings on why this peer cannot open the links that it needs.
 
-The *target* of a dial is a member's id, or a bare address such as one through which this peer joins
-the network.
+The *target* of a dial is a member's id, or a bare address. An address through which this peer joins
+the network is a *seed*.
 """
 
 from __future__ import annotations
@@ -18,9 +18,7 @@ MAX_FINDINGS = 5  # further targets are only counted
 
 
 def examine_dials(node: Node) -> Iterator[Finding]:
-    """Yield the cause of the last failed dial, for each relay, neighbour or seed that has no link.
-    Relays come first.
-    """
+    """Yield the cause of the last failed dial to each target to which a link is still wanted."""
     table = node.overlay.table
     failures = node.overlay.dial_failures()
     unlinked_targets = [target for target in failures if _is_link_wanted(node, target)]
@@ -36,9 +34,6 @@ def examine_dials(node: Node) -> Iterator[Finding]:
 
 
 def _is_link_wanted(node: Node, target: str) -> bool:
-    """Whether this peer still wants a link to this member or address. It wants no link to a member
-    that has left.
-    """
     overlay = node.overlay
     if not is_id(target):
         relays = filter(None, map(overlay.table.get, overlay.table.relays))

@@ -55,7 +55,7 @@ class Headline:
 
     @property
     def sentence(self) -> str:
-        """The sentence that says how training goes."""
+        """How training goes, worded for the terminal."""
         return self.message.text
 
     @property
@@ -75,8 +75,8 @@ def as_sentences(message: Message) -> Message:
 
 
 def as_sentence(message: Message) -> Remedy:
-    """Turn a whole message (text and remedies) into one sentence, to be shown as the advice below a
-    headline.
+    """Turn a message's text and remedies together into one sentence, which can be appended to a
+    headline as its advice.
     """
     return Remedy(_sentence(str(message)), page=_sentence(str(message.for_page())))
 

@@ -35,12 +35,8 @@ if TYPE_CHECKING:
 
 
 def describe(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
-    """Return the properties and weights of one graph of a period.
-
-    - `rounds`: all graphs of the period.
-    - `at`: the index of the graph to describe.
-    - `rule`: the job's rule for the weights.
-    - `me`: the peer whose weights are returned.
+    """Describe the graph `rounds[at]`, with the weights that the peer `me` gives its partners.
+    `rounds` has all graphs of one period.
     """
     graph = rows_graph(rounds[at])
     weights_by = _rule(rounds[at], rule)
@@ -79,6 +75,7 @@ def _weight_function(graph: nx.Graph, by: Rule) -> Callable[[str, str], float]:
     row_by_rule = metropolis_row if by == "metropolis" else uniform_row
 
     def weight_of(receiver: str, sender: str) -> float:
+        # A weight depends only on the degrees of its two peers, so a row with one sender is enough.
         row = row_by_rule(in_degrees[receiver], {sender: out_degrees[sender]})
         return row[sender]
 
@@ -95,7 +92,6 @@ def _period_gap(rounds: list[Rows], rule: str) -> float | None:
 
 
 def _rule(rows: Rows, rule: str) -> Rule:
-    """Return "explicit" if the graph has its own weights, and otherwise the job's rule."""
     has_own_weights = any(weight is not None for row in rows.values() for weight in row.values())
     if has_own_weights:
         return "explicit"

@@ -39,9 +39,7 @@ from learner.job.reasons import NO_BASE, TIME_SLICE
 
 # The subjects of the doctor's findings that are shown as the headline even while training goes on.
 SERIOUS = ("data", "clock", "disk", "database", "certificate", "versions", "other jobs", "base")
-# Appended while a pretrained model computes the features of this peer's records.
 ONCE = "This is done once. After a pause, a stop or a crash it goes on where it was."
-# Appended while a base is being downloaded.
 DOWNLOAD_RESUMES = (
     "Training starts when it is here. After a cut or a restart, the download goes on."
 )
@@ -89,7 +87,6 @@ def headline(node: Node, job: LocalJob) -> Headline:
 
 
 def _most_important(node: Node, job: LocalJob) -> Headline:
-    """Choose the headline in the order that the module's docstring gives."""
     if withdrawal := own_withdrawal(job):
         return Headline("quiet", withdrawal)
     state_headline = _headline_without_collapse(node, job)
@@ -98,9 +95,8 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
         return state_headline
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
-    # The collapse comes first, and the other news is appended. The normal headline of a running or
-    # finished job would judge the model's quality a second time. So in these two states, append
-    # only what it says about the other peers.
+    # Append the other news to the collapse. While the job trains or is finished, its usual headline
+    # would judge the model's quality a second time, so append only the news about other peers.
     if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
         message = message.with_remedies(as_sentence(state_headline.message))
     elif progress.state is State.FINISHED:
@@ -111,7 +107,6 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
 
 
 def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
-    """Return the headline that applies if the model has not collapsed."""
     if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
     state_headline = _job_headline(job)
@@ -119,8 +114,6 @@ def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
         state_headline = Headline(
             state_headline.tone, state_headline.message.with_remedies(as_sentence(caution.message))
         )
-    # The warning about a site that is missing from the finished model comes first. Anything else
-    # that needs attention follows it.
     message = left_out_of_model(job)
     if message is None:
         return state_headline
@@ -132,8 +125,7 @@ def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
 def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     """Return a problem that matters more than the state of training."""
     progress = job.local.progress
-    # 1. This peer cannot work at all: it is excluded from the network, another peer uses its
-    #    identity, or its learner fails again and again.
+    # 1. This peer cannot work at all.
     if urgent := exclusion(node) or duplicate(node) or failing_learner(progress):
         return urgent.message
     # 2. The doctor's serious findings, except those about versions, which come last.
@@ -145,7 +137,7 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
     for finding in serious:
         if finding.subject != "versions":
             return finding.message.prefixed(f"{finding.subject}: ")
-    # 3. Checkpoints cannot be saved, or the connections to the relays are lost.
+    # 3. The disk or the relays fail.
     if progress.checkpoint.error:
         error = progress.checkpoint.error.prefixed("The model cannot be saved: ")
         return Message(str(error), "Training goes on; free some space.", page=error.page)
@@ -163,16 +155,15 @@ def _serious_problem(node: Node, job: LocalJob) -> Message | None:
 def _job_headline(job: LocalJob) -> Headline:
     """Say what the job waits for, or else in which state it is. The first fitting case wins."""
     progress = job.local.progress
-    # This peer could train, but its member entry says that it does not: the owner has left the
-    # network's first job, whose `job.id` is ''.
+    # The owner has left the network's first job: this peer could train, but its member entry says
+    # that it does not.
     if job.config.learner.enabled and not (job.id or job.local.overlay.members.me.learner):
         join = Remedy(f"To take part again: gossipctl job join {shell.quote(job.name)}.", page="")
         return Headline("quiet", Message("This site has left the job.", join))
     # The study is closed, and this peer is not one of its sites.
     if job.local.is_outside:
         return Headline("quiet", as_sentences(OUTSIDE))
-    # The next four cases: the job is held up by other sites, which have withdrawn, are
-    # disconnected, are not approved here, or are still awaited.
+    # In the next four cases, other sites hold the job up.
     if withdrawn := _held_up_by_withdrawal(job):
         return Headline("attention", withdrawn)
     if _needs_other_sites(job) and (alone := disconnected(job)):
@@ -183,7 +174,6 @@ def _job_headline(job: LocalJob) -> Headline:
         return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
-    # The study's statistics have something to report.
     if answer := study_headline(job):
         return answer
     if progress.status.reason_code == NO_BASE:  # this peer lacks the pretrained model
@@ -230,15 +220,12 @@ def _subject(job: LocalJob) -> str:
 
 
 def _needs_other_sites(job: LocalJob) -> bool:
-    """Whether this site has done or is doing its part of a run that has not ended, and so depends
-    on the other sites.
-    """
+    """Whether this site is training, or has finished and waits for the study's totals."""
     # `stage` says how far the study's totals are; it is 'none' if the job computes no totals.
     stage = job.extension.stage().state
     if stage in ("done", "failed"):
         return False
     state = job.local.progress.state
-    # A site that has finished training still needs the others if totals are to be computed.
     return state.is_active or (state.is_finished and stage != "none")
 
 
@@ -255,7 +242,6 @@ def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
         return withdrawn if progress.state in (State.WAITING, State.OFF) else None
     if not (progress.state.is_active or progress.state.is_finished):
         return None
-    # Later, say what the withdrawal means for the totals or for the training.
     if job.extension.stage().state not in ("none", "done"):
         effect = "The study's totals wait, because they need every site."
     elif progress.state is State.WAITING:
@@ -292,17 +278,14 @@ def _while_training(job: LocalJob) -> Headline:
     progress = job.local.progress
     if progress.reason or progress.warnings:
         return Headline("attention", as_sentences(progress.reason or progress.warnings[0]))
-    # The model should be better than guessing by now, and is not. `shortfall` has the cause.
     if progress.shortfall:
         return Headline(
             "quiet", as_sentences(progress.shortfall.prefixed("Training goes on, but "))
         )
     if slower := slower_peers(job) or slow_transfers(job):
         return Headline("quiet", as_sentences(slower.message))
-    # The model is not better than guessing either, but it is too early to expect that.
     if progress.standing == "not yet":
         return Headline("quiet", Message("Training goes on.", NOT_YET))
-    # `merged` is set during the merge.
     if progress.results.merged is not None:
         return Headline("good", MERGING)
     # The time per round is not known until a round is complete.

@@ -15,9 +15,7 @@ CHECK_S = 1.0
 
 
 def other_daemon(node: Node) -> Message:
-    """Return a message that says which other daemon uses this peer's identity, and what to do. It
-    is empty if there is no such daemon.
-    """
+    """Say which other daemon uses this peer's identity, and what to do."""
     entry = node.overlay.duplicate()
     if entry is None:
         return NO_MESSAGE
@@ -40,9 +38,7 @@ def other_daemon(node: Node) -> Message:
 
 
 async def watch_identity(node: Node) -> None:
-    """Warn once about a duplicate, and again if another duplicate appears after it has gone. Runs
-    until cancelled.
-    """
+    """Report an event each time that a duplicate appears. Runs until cancelled."""
     warned = False
     while True:
         reason = other_daemon(node)

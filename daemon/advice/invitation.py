@@ -83,9 +83,7 @@ def mail(answer: NewTicket, job: dict[str, Any] | None) -> str:
 
 
 def _pip_argument(job: dict[str, Any]) -> str:
-    """Return the argument for `pip install`: the wheel's file name, with the extras that the job
-    needs at every site.
-    """
+    """Return the wheel's file name, with the extras that the job needs at every site."""
     extras = []
     if job.get("model", {}).get("base"):
         extras.append("pretrained")
@@ -107,8 +105,8 @@ def _describe_format_extras(data: dict[str, Any]) -> str:
 
 
 def site_in(text: str, sites: Iterable[str]) -> str:
-    """Return the site that a pasted mail addresses, or ''. This is only a hint: the certificate
-    proves the site, after joining.
+    """Return the one of `sites` that a pasted mail invites, or ''. This is only a hint: the
+    certificate proves the site, after joining.
     """
     # Undo line breaks and the > marks of a quoted mail.
     words = " ".join(word for word in text.split() if word.strip(">"))

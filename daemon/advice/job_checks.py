@@ -46,7 +46,6 @@ def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     delays = hold_up(job), slower_peers(job), slow_transfers(job)
     yield from filter(None, (*delays, _final_model_finding(job)))
     yield from _secure_sum_findings(job)
-    # A warning if nothing limits the privacy budget that later versions of the job spend.
     if (budget_warning := unlimited(job)) is not None:
         yield Finding("privacy", "note", budget_warning)
     yield from data_cautions(job)
@@ -73,9 +72,7 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
 
 
 def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Yield the findings about other members: which of them cannot train the job, and which metrics
-    they do not get from this peer.
-    """
+    """Report which members cannot train the job, and which metrics this peer withholds."""
     yield from left_out(job)
     yield from _preprocessing_findings(job)
     yield from _older_members(node, job)
@@ -84,16 +81,13 @@ def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def failing_learner(progress: Progress) -> Finding | None:
-    """Report a learner that fails again and again, even while a new learner is running. Returns
-    None otherwise.
-    """
+    """Report a learner that fails again and again, even while a new learner is running."""
     if not progress.health.failing or progress.state.is_at_rest:
         return None
     return Finding("training", "problem", progress.health.failing)
 
 
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Yield the problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
         if other is job:
             continue
@@ -127,10 +121,10 @@ def about_job(findings: Iterable[Finding], job: LocalJob) -> Iterator[Finding]:
 
 
 def read_again(job: LocalJob) -> Remedy | str:
-    """Return the remedy "change the data and let gossipd read them again", or ''.
+    """Return READ_AGAIN, or '' if it would not help.
 
-    That remedy avoids an approval. It applies only if the job waits for no other reason than a
-    known number of changed records.
+    If only a few records have changed, a job waits for a new approval, because its results could
+    reveal them. The owner can avoid that by undoing the change, or by adding more records.
     """
     change = job.extension.data_change
     if change is None or change["records"] is None or not job.board.waits_only_for_records:
@@ -171,9 +165,7 @@ def training(job: LocalJob) -> Finding:
 
 
 def unapproved_members(job: LocalJob) -> Finding | None:
-    """Report that training waits until the owner approves more members for secure aggregation.
-    Returns None if it does not.
-    """
+    """Report that training waits until the owner approves more members for secure aggregation."""
     if not job.local.progress.state.is_under_way:
         return None
     for blocks_training, message in secure_sums.obstacles(job):
@@ -189,12 +181,8 @@ def _final_model_finding(job: LocalJob) -> Finding | None:
 
 
 def _secure_sum_findings(job: LocalJob) -> Iterator[Finding]:
-    """Yield what secure aggregation hides in this job, and which members do not count for
-    its sums.
-    """
     if (sums := secure_sums.described(job)) is None:
         return
-    # A sum of fewer than HIDE_WELL members reveals much of each update.
     state: Severity = "note" if sums["smallest"] < secure_sums.HIDE_WELL else "ok"
     yield Finding("secure aggregation", state, Message(" ".join(sums["sentences"])))
     for blocks_training, message in secure_sums.obstacles(job):
@@ -203,17 +191,14 @@ def _secure_sum_findings(job: LocalJob) -> Iterator[Finding]:
 
 
 def _base_findings(job: LocalJob) -> Iterator[Finding]:
-    """Yield the findings about the job's pretrained model.
-
-    While the missing model keeps this peer from training, the function `training` reports that
-    instead.
-    """
+    """Report whether the job's base has arrived, and which neighbours have sent wrong bytes."""
     if (arrival := job.base.arrival) is None:
         return
     if arrival.is_whole:
         yield Finding(
             "base", "ok", Message(f"{arrival.base} is here and checked, from {arrival.source}")
         )
+    # While the peer is starting or has failed, the function `training` reports the missing base.
     elif job.local.progress.state not in (State.STARTING, State.FAILED):
         message = arrival.problem or Message(progress_of(arrival))
         # This peer has submitted the job, so the others may have no other source for the model.
@@ -231,16 +216,18 @@ def _base_findings(job: LocalJob) -> Iterator[Finding]:
 
 
 def collapsed(job: LocalJob) -> Iterator[Finding]:
-    """Yield a finding if the model has collapsed and not recovered. This also works while no
-    learner runs.
+    """Yield a finding if the model has collapsed and not recovered.
+
+    A collapse consists of *drops*: sudden changes for the worse, each in one metric.
     """
     progress = job.local.progress
     drops = progress.health.drops
     if drops is None:  # no model is loaded, so read the drops that were stored
         drops = decode_drops(job.local.store.get(DROPS_KEY), progress.run)
-    # The newest metrics may show a recovery without any round, after an import of a model.
+    # Check the drops against the newest metrics, because an imported model can end a collapse
+    # without any round.
     newest = metrics_of(progress.results.metrics)
-    # If a metric has no newer value, the value right after its drop still holds.
+    # A metric without a newer value keeps the one right after its drop.
     lasting_drops = [drop for drop in drops if drop.lasts_at(newest.get(drop.name, drop.after))]
     if lasting_drops:
         yield Finding("model", "problem", collapse_warning(lasting_drops))
@@ -250,7 +237,6 @@ def no_better(job: LocalJob) -> Iterator[Finding]:
     """Yield a finding if the model does not beat the constant answer."""
     progress = job.local.progress
     if progress.shortfall:
-        # The model is either clearly "behind" that baseline, or the comparison is "unclear".
         state: Severity = "problem" if progress.standing == "behind" else "note"
         yield Finding("model", state, progress.shortfall)
 
@@ -279,7 +265,6 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     train. In an added job, members choose whether they train, so they are lacking only while it
     waits.
     """
-    # Only an added job has an id.
     states_that_lack_members = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
     is_problem = (
         job.local.progress.state in states_that_lack_members and unapproved_members(job) is None
@@ -291,7 +276,6 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Yield the members that have not announced their release, and so may be too old."""
     for peer, why in perhaps_too_old(node, job).items():
         name = job.local.name_of(peer)
         text = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"

@@ -15,15 +15,13 @@ SAVE = Remedy("To save this model: gossipctl model export FILE.", page="")
 
 
 def left_out_of_model(job: LocalJob) -> Message | None:
-    """Return a warning with the next step if a site's data are missing from the finished model;
-    otherwise None.
-    """
+    """Warn if a site's data are missing from the finished model, and give the next step."""
     progress = job.local.progress
     has_model = progress.state.is_finished
     if not has_model and not progress.state.is_halted:
         return None
-    # A halted peer has no final model, so it uses the provenance that the others have sent. That
-    # has no hash until the run has ended at one of them.
+    # A halted peer has no final model, so it uses the provenance that the others have sent. A
+    # provenance has the model's hash only once the run has ended.
     provenance = job.provenance.current() if has_model else job.provenance.of_others()
     if not provenance.model_sha256:
         return None

@@ -23,7 +23,7 @@ FREE_BYTES = 2_000_000_000
 
 
 def examine_machine(node: Node) -> Iterator[Finding]:
-    """Run all checks of this module."""
+    """Yield the findings in the order in which the doctor prints them."""
     yield _check_clock(node)
     yield _check_disk(node)
     yield from _network_drive(node)
@@ -57,7 +57,6 @@ def _check_disk(node: Node) -> Finding:
 
 
 def _network_drive(node: Node) -> Iterator[Finding]:
-    """Warn if the data directory is on a network drive."""
     data_dir = node.config.data_dir
     try:
         is_remote = is_on_network_drive(data_dir)

@@ -29,14 +29,12 @@ def examine_connections(node: Node) -> Iterator[Finding]:
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
     yield from examine_dials(node)
-    # These checks apply only in a network with certificates.
     if node.signer is not None:
         yield reach(node)
         yield from _check_relays(node)
         yield _check_router(node)
         yield certificate(node)
     yield _check_port(node)
-    # A failure of the HTTP proxy matters only if this peer has no link at all.
     if (failure := proxy.last_failure()) and not node.overlay.all_links:
         remedy = failure.remedy or "check HTTPS_PROXY and NO_PROXY"
         yield Finding("proxy", "problem", Message(failure.cause, remedy))
@@ -44,7 +42,7 @@ def examine_connections(node: Node) -> Iterator[Finding]:
 
 
 def exclusion(node: Node) -> Finding | None:
-    """Report that this peer was revoked; None if it was not."""
+    """Report that this peer was revoked."""
     revocation = node.overlay.members.revocations.get(node.overlay.my_id)
     if revocation is None:
         return None
@@ -181,7 +179,6 @@ def _check_relays(node: Node) -> Iterator[Finding]:
         else:
             message = Message(f"no link to {listed}", "the finding “dial” gives the cause")
         has_another = any(map(table.is_live, table.relays))
-        # While another relay works, an issuer can remove the absent ones.
         if has_another and node.credentials.may_enrol:
             commands = "; ".join(f"gossipctl relay remove {peer}" for peer in name_by_id)
             message = message.with_remedies(Remedy(f"or: {commands}", page=""))
@@ -189,7 +186,6 @@ def _check_relays(node: Node) -> Iterator[Finding]:
 
 
 def _check_router(node: Node) -> Finding:
-    """Report whether the local router forwards a port to this peer."""
     router = node.router
     port = split_address(node.overlay.address)[1]
     if not port:
@@ -198,7 +194,6 @@ def _check_router(node: Node) -> Finding:
         assert router.mapping is not None
         text = f"forwards {router.addresses[0]} to this peer ({router.mapping.protocol})"
         return Finding("router", "ok", Message(text))
-    # The router forwards nothing. That is worth a note only if this peer is hidden.
     if not node.overlay.is_hidden:
         return Finding("router", "ok", Message("not needed for the present members"))
     reason = router.problem or "was not asked yet"
@@ -211,7 +206,6 @@ def _check_router(node: Node) -> Finding:
 
 
 def _check_port(node: Node) -> Finding:
-    """Report on which TCP port this peer listens, and whether other machines can reach it."""
     host, port = split_address(node.overlay.address)
     if not port:
         return Finding("port", "ok", Message("none: this peer is outbound only"))

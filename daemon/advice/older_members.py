@@ -16,9 +16,7 @@ from overlay.wire.messages import PROTOCOL_VERSION
 
 
 def too_old(node: Node, job: LocalJob) -> dict[str, str]:
-    """Return the live members that train, but whose release cannot read the job, each with the
-    reason, by id.
-    """
+    """Return the reason, by member id, for each member that would train but cannot read the job."""
     protocols = node.catalogue.versions.protocols()
     reason_by_protocol = {protocol: _reason(job, protocol) for protocol in set(protocols.values())}
     outdated = {
@@ -36,7 +34,8 @@ def too_old(node: Node, job: LocalJob) -> dict[str, str]:
 def perhaps_too_old(node: Node, job: LocalJob) -> dict[str, str]:
     """Like `too_old`, but for the members that have not announced their version.
 
-    They are listed if the job cannot be read by the releases that did not announce versions yet.
+    Old releases do not announce it. So these members are listed if the last such release cannot
+    read the job.
     """
     silent = node.catalogue.versions.silent()
     if not silent or not (reason := _reason(job, ANNOUNCED_SINCE - 1)):
@@ -63,7 +62,7 @@ def _reason(job: LocalJob, protocol: int) -> str:
 
 
 def _can_read(job: LocalJob, protocol: int) -> bool:
-    """Whether this protocol version has all that the job uses."""
+    """Whether a protocol version has all that the job uses. Added jobs came with JOBS_SINCE."""
     if job.posted is None or protocol >= PROTOCOL_VERSION:
         return True
     return not (job.id and protocol < JOBS_SINCE) and not unknown_to(protocol, job.posted.job)

@@ -22,9 +22,9 @@ UNITS = ((86400.0, "day"), (3600.0, "hour"), (60.0, "minute"))
 
 
 def cut_off(job: LocalJob) -> Headline | None:
-    """Return a headline if this peer has lost its links to all other peers; otherwise None."""
+    """Return a headline if this peer has lost its links to all other peers."""
     lost_link_events = job.local.events.since(0, prefix="link.down")
-    # Being cut off needs at least two other peers that train, no link now, and an earlier link.
+    # With only one other peer, it is that peer which is reported as away.
     if job.local.trainers.count_others() < 2 or job.local.overlay.links or not lost_link_events:
         return None
     since = time.strftime("%H:%M on %d %B", time.localtime(lost_link_events[-1].at))
@@ -50,23 +50,18 @@ def _without_others(job: LocalJob) -> str:
 
 
 def concern(job: LocalJob) -> Headline | None:
-    """Return the most important problem with other peers while training goes on; None if there is
-    no problem.
-    """
+    """Return the most important problem with other peers while training goes on."""
     if separation := cut_off(job):
         return separation
-    # A peer without progress, or an unusually long wait.
     delay = hold_up(job)
     other_problem = as_sentences(delay.message) if delay else None
     progress = job.local.progress
-    # The rounds are over, and the merge has begun.
     if progress.results.merged is not None:
         return Headline("attention", other_problem) if other_problem else None
     other_problem = other_problem or _left_out(job)
     # A member may be absent for the whole run, and that must not hide this peer's own warning.
     if other_problem and progress.warnings and not progress.health.alone_rounds:
         other_problem = other_problem.with_remedies(as_sentence(progress.warnings[0]))
-    # The first of these problems that applies is the most important one.
     message = (
         _many_away(job) or _incompatible_neighbour(job) or _harmful_neighbour(job) or other_problem
     )
@@ -101,8 +96,8 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
     """
     own_state = job.local.train_state()
     for peer, state in sorted(job.local.view.states().items()):
-        # Look only at models that are mixed with this one (`fits`). Runs that are older than these
-        # checks mix them in spite of a difference.
+        # Models with such a difference usually do not `fit`, and are not mixed. But they do fit in
+        # a run that was begun by a release without these checks.
         if state.run != own_state.run or not own_state.fits(state):
             continue
         name = job.local.name_of(peer)
@@ -186,8 +181,7 @@ def waiting(job: LocalJob) -> Headline:
             f"Training waits for {counted(missing, 'more peer')}.",
             page=f"Training waits for {counted(missing, 'more site')}.",
         )
-    # Add the first cause that is known: members that are away, that are being waited for, that do
-    # not train, or that do not count in a secure sum. Otherwise more peers must be invited.
+    # Add the first cause that is known. Without one, more peers must be invited.
     if away := absences(job.local):
         return Headline("attention", waits.prefixed(f"{_away(away)} ").with_remedies(CALL_THEM))
     if has_awaited_members:

@@ -1,9 +1,4 @@
-"""Headlines after the last round: how good the model is, and what a study has found.
-
-`progress.standing` compares the model with the constant answer: it is 'ahead', 'unclear', 'behind',
-'not yet' (too early to judge), or '' (not compared). `progress.shortfall` is the message if the
-model does not beat that baseline, and `progress.health.worse` if it has got worse during the run.
-"""
+"""Headlines after the last round: how good the model is, and what a study has found."""
 
 from __future__ import annotations
 
@@ -47,9 +42,10 @@ def study_headline(job: LocalJob) -> Headline | None:
         if trains:
             message = message.prefixed("Training is finished. ")
         return Headline("attention" if stage.state in ("waiting", "failed") else "quiet", message)
-    # The verdict replaces the headline about the final model only if it has metrics of a model
-    # (`judges_model`). Those may come from the other models of a cross-validation, so the verdict
-    # must not hide a warning about the final model, or an early end.
+    # The headline about a trained model comes before the verdict in two cases. First, the verdict
+    # has no metrics of a model (`judges_model`). Second, the final model has got worse, or training
+    # has ended early. The verdict could hide that, because its metrics may come from the other
+    # models of a cross-validation.
     is_usual_end = not (progress.health.worse or _has_ended_early(progress))
     if trains and not (verdict.judges_model and is_usual_end):
         model_headline = finished(job)
@@ -60,9 +56,7 @@ def study_headline(job: LocalJob) -> Headline | None:
 
 
 def beyond_totals(job: LocalJob) -> Message:
-    """Return a message that names the sites that have trained the model, but are not counted in the
-    study's totals. It is empty if there are none.
-    """
+    """Name the sites that have trained the model, but are not counted in the study's totals."""
     counted_sites = job.posted.job.study.expected if job.posted else ()
     trained = job.provenance.current().sites
     # Any member can take any name. So in a network with certificates, a member stands for a counted
@@ -86,15 +80,12 @@ def finished(job: LocalJob) -> Headline:
     model_headline = _with_other_models(job, _model_headline(progress))
     if model_headline.tone != "good" or not (job.posted and job.posted.job.study.sites):
         return model_headline
-    # In a study, add how the model does on this site's own held-out records.
     sentences = " ".join([model_headline.sentence, *job.extension.own_figure()])
     return Headline(model_headline.tone, Message(sentences, *model_headline.message.remedies))
 
 
 def after_collapse(collapse: Message, progress: Progress) -> Message:
-    """Word the warning about a collapse as a headline, and point to the best model if that was
-    saved.
-    """
+    """Word a collapse as a headline, and point to the best model if that was saved."""
     if progress.state is State.FINISHED:
         collapse = collapse.prefixed("Training is finished, but ")
     message = as_sentences(collapse)

@@ -20,7 +20,7 @@ NO_SITE = Remedy(
 
 
 def awaited_sites(job: LocalJob) -> Message | None:
-    """Say for which sites of its roster the job waits; None if it waits for no site."""
+    """Say for which sites of its roster the job waits."""
     progress = job.local.progress
     me = job.local.overlay.members.me
     sites = missing(progress.start.roster)
@@ -28,7 +28,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
         return None
     sentence = f"The study waits for {in_words(sites)}."
     is_certified = bool(me.chain)  # false in a network without certificates
-    # This peer is set up to train (`learner`), but no site of the roster has it as its peer.
+    # This peer is meant to train, but it belongs to no site of the roster.
     if is_certified and me.learner and all(s.peer != me.peer_id for s in progress.start.roster):
         return Message(sentence, NO_SITE)
     # Prefer a site whose owner has to act to a site that only needs a moment.
@@ -45,8 +45,7 @@ def awaited_sites(job: LocalJob) -> Message | None:
 
 
 def disconnected(job: LocalJob) -> Message | None:
-    """Tell a site that it cannot reach any other site. Returns None if it can, or if this peer
-    is the founder.
+    """Tell a site that it cannot reach any other site. The founder itself is not told.
 
     Sites usually reach each other through the founder. Without it they all seem absent, although
     they may be running.
@@ -84,8 +83,7 @@ def not_awaited(job: LocalJob) -> set[str]:
 def could_begin(job: LocalJob, without: list[Site]) -> bool:
     """Whether the study could begin without the sites in `without`.
 
-    Enough sites must be left. None of the omitted sites may be this peer's own site, or about to be
-    ready.
+    It does not begin without this peer's own site, or without one that is about to be ready.
     """
     # If this peer's owner has withdrawn, its own site may be left out too.
     me = "" if job.board.withdrawal else job.local.overlay.my_id
@@ -97,9 +95,7 @@ def could_begin(job: LocalJob, without: list[Site]) -> bool:
 
 
 def remedy_for(site: Site, *, is_certified: bool = True) -> Remedy | str:
-    """Return the advice that would make a site ready; '' if no owner has to act. `is_certified` is
-    false in a network without certificates.
-    """
+    """Return the advice that would make a site ready; '' if no owner has to act."""
     name = site.name
     match site.state:
         case Standing.NOT_INVITED:

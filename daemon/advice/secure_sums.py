@@ -1,12 +1,12 @@
 """Explains to the owner what secure aggregation hides in a job, and what it does not.
 
 The approval, the status, `gossipctl privacy`, the report, the dashboard and the doctor all show
-these same sentences. `daemon.job.posting.approval_keeper` has the rules behind them:
+these same sentences. `daemon.job.state.approved_members` has the rules behind them:
 - the smallest group is the job's `peers_needed`;
-- if the owner was not asked, the approval stays open until the first sum, so members that arrive
-  still count;
-- an update repeats if each round covers about all records;
-- a member has *departed* if it was in the last sum of such a job, and cannot be in the next.
+- an approval's *origin* says whether the owner was asked. If not, the approval stays *open* until
+  the first sum, so members that arrive until then still count;
+- an update repeats if each round covers about all records. Then only the members of the last sum
+  count, until the owner approves others. One of them that cannot be in the next sum has *departed*.
 """
 
 from __future__ import annotations
@@ -117,7 +117,6 @@ def promises(
         sentences.append(GRADIENTS)
     if weighs_records(job):
         sentences += _warn_of_large_weights(records, me, smallest)
-    # Warn of repeating updates as a possibility before the first round, and as a fact afterwards.
     if repeats_among is None:
         sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
@@ -139,11 +138,11 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
     # does not tell how many records a round covers.
     if job.privacy.active or job.trains_script or training.round_s:
         return []
-    # An update counts as repeating if its round draws nearly all records.
+    # `passes` is the number of passes over the records in the whole run.
     if training.local_epochs or training.passes >= MAX_DRAWN_FRACTION * training.rounds:
         return [REPEATS, f"So {HALTS}"]
-    # A round reads local_steps × batch_size records. Compute the largest data set of which that is
-    # still MAX_DRAWN_FRACTION.
+    # A round draws local_steps × batch_size records, and repeats if these are at least
+    # MAX_DRAWN_FRACTION of all. Compute the largest data set for which that holds.
     records = int(training.local_steps * training.batch_size / MAX_DRAWN_FRACTION)
     return [MAY_REPEAT.format(records=records), f"Then {HALTS}"]
 
@@ -151,7 +150,6 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
 def _warn_of_large_weights(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
     """Warn if this peer, or the member with the most records, could have over half of the weight in
     a sum. The worst case is a smallest group whose other members have the fewest records."""
-    # Too few numbers of records are known for the calculation, so warn in general.
     if me not in records or len(records) < smallest:
         yield DOMINANT_MEMBER
         return
@@ -192,8 +190,6 @@ def described(job: LocalJob) -> SecureSums | None:
         trains=job.config.learner.enabled,
     )
 
-    # Say which members count, and why.
-    # The *origin* says how the approval came about: the owner approved, or was not asked.
     origin = OPEN if approvals.is_open else approvals.origin
     who_counts = "" if is_inactive else ORIGINS.get(origin, UNASKED).format(_names(job, counting))
     if uncounted := keeper.uncounted():
@@ -203,9 +199,8 @@ def described(job: LocalJob) -> SecureSums | None:
     # would count only after another approval. `approvals.named` are the approved members, or None
     # while the approval is open.
     new = shown if is_inactive else shown - (approvals.named or counting)
-    # If updates repeat, the group of the last sum is binding. So a member outside that group is new
-    # too, if it could take part and is not set `not_training` (it does not train the job, or is not
-    # among its sites).
+    # If updates repeat, even an approved member is new if it was not in the last sum, and could be
+    # in the next.
     if last_group := keeper.last_sum_members():
         new |= ((shown - last_group) & keeper.possible()) - approvals.not_training
     question = ""
@@ -328,16 +323,14 @@ def _names(job: LocalJob, peers: Iterable[str], *, with_ids: bool = False) -> st
 
 
 def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
-    """Yield each reason why members do not count in the job's sums, as a pair.
+    """Yield (blocks_training, message) for each reason why members do not count in the sums.
 
-    The first item is true if training waits for this peer's owner because of it. The second item is
-    the message.
+    `blocks_training` is true if training waits for a decision of this peer's owner.
     """
     posted = job.posted
     local = job.local
     if posted is None or not posted.job.privacy.secure_aggregation:
         return
-    # Members have departed, and a sum without them could reveal an update.
     if not job.board.unapproved and (departed := job.approval_keeper.departed()):
         problem = (
             f"training waits, because sums without {_names(job, departed)} can reveal an update"
@@ -351,7 +344,6 @@ def obstacles(job: LocalJob) -> Iterator[tuple[bool, Message]]:
     elif uncounted := job.approval_keeper.uncounted():
         problem = f"these members came later, and do not count: {_names(job, uncounted)}"
         yield False, Message(problem, APPROVE)
-    # One sum has at most MAX_MEMBERS members.
     if (count := len(local.able_to_sum())) > MAX_MEMBERS:
         problem = f"{count} members train the job, and only {MAX_MEMBERS} of them add updates"
         remedy = Remedy("some can leave it: gossipctl job leave NAME", page="some can leave it")

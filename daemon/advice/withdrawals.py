@@ -18,9 +18,7 @@ TOO_FEW = Remedy(
 
 
 def own_withdrawal(job: LocalJob) -> Message | None:
-    """If this peer's owner has declined or withdrawn, say what that means; otherwise
-    return None.
-    """
+    """If this peer's owner has declined or withdrawn, say what that means."""
     kind = job.board.withdrawal
     if not kind:
         return None
@@ -34,9 +32,7 @@ def own_withdrawal(job: LocalJob) -> Message | None:
 
 
 def withdrawn_sites(job: LocalJob) -> Message | None:
-    """Name the expected sites that have declined or withdrawn, and say what the founder can do
-    next. Returns None if there are no such sites.
-    """
+    """Name the expected sites that have declined or withdrawn, and what the founder can do."""
     progress = job.local.progress
     kind_by_site = {
         site.name: progress.withdrawals[site.peer]
