@@ -52,7 +52,7 @@ P = TypeVar("P")
 class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The parameters of the client's `Daemon.average`, as they arrive in the URL's query."""
 
-    key: Key  # calls with the same key are averaged together
+    key: Key
     weight: Annotated[float, msgspec.Meta(ge=0, le=1e18)] = 1.0  # of this peer's tensors
     # How many members must call, including this peer.
     min_peers: Annotated[int, msgspec.Meta(ge=1, le=MAX_MEMBERS)] = 2
@@ -60,9 +60,9 @@ class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Once `min_peers` have called, others have this many seconds to call too.
     grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
     peers: list[str] | None = None  # the names or ids of those that may take part; None for all
-    masked: bool = False  # whether secure aggregation is used
-    # The number of the mean from which the tensors were trained. If the key has had a later mean,
-    # the call is late.
+    masked: bool = False
+    # The number of the mean from which the caller has computed its tensors. If the key has had a
+    # later mean, the call fails as late.
     after: Annotated[int, msgspec.Meta(ge=0, le=MAX_AFTER)] | None = None
     keep: bool = False  # whether the daemon keeps the mean, so that others can fetch it later
 
@@ -102,7 +102,7 @@ async def serve(
             raise NotAdmitted(REFUSED, _refusal(error), is_json=True) from None
         await reply(send, REFUSED, _refusal(error), "application/json")
     else:
-        if parts:  # empty if the client has disconnected
+        if parts:
             await body.answer(parts, send)
 
 
@@ -118,6 +118,7 @@ async def _serve_last_mean(
                 node.catalogue.averages.policy().check_members(is_named=bool(parameters.peers))
                 peers = await _resolve_members(node, parameters.peers, timeout_s=parameters.timeout)
                 lookup = Lookup(parameters.key, peers, parameters.timeout)
+                # `last` also stays None if the client disconnects. The answer then reaches nobody.
                 last = None
                 async with open_unwrapping_nursery() as nursery:
                     nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)
@@ -139,7 +140,6 @@ def _refusal(error: RpcError) -> str:
 
 
 def _parameters(query: bytes, kind: type[P]) -> P:
-    """Parse a URL's query into the struct `kind`. Raises RpcError."""
     try:
         lists = parse_qs(query.decode(), keep_blank_values=True, errors="strict")
         values = {name: texts if name == "peers" else texts[-1] for name, texts in lists.items()}
@@ -159,8 +159,8 @@ async def _compute_response(
     parts: list[Payload] = []
 
     async def fill(values: memoryview) -> None:
-        """Read the tensors into the memory that `average` has allocated for them. This is called
-        when `layout` and `nursery` below are set.
+        """Read the tensors into the memory that `average` has allocated for them. `layout` and
+        `nursery` are set below, before `average` calls this.
         """
         await body.read_values([values[place] for place in layout.places_in_file_order])
         # Watching for a disconnect reads from the same connection, so it can begin only now.
@@ -268,7 +268,7 @@ async def _resolve_members(
             except NameRefused as error:
                 reason = str(error)
                 candidates = error.candidates
-            await node.catalogue.news()  # waits for a change, such as a new member
+            await node.catalogue.news()
     # The time is over. `candidates` are the members that fit an ambiguous name.
     remedy = "" if candidates else "gossipctl wait can wait until all have joined"
     raise AverageFailed("invalid", reason, remedy, candidates)

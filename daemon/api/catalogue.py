@@ -41,7 +41,6 @@ async def add(
 ) -> JobMembership:
     """Put a job (as an object, or as TOML text) beside the others, and train it here."""
     parsed = await checked_job(node.config, job, toml)
-    # Refuse a job with secure aggregation that has too few members.
     check_enough_members(node.catalogue.first, parsed)
     terms = Terms(joined=True, data=data, script=script, priority=priority)
     try:
@@ -50,7 +49,6 @@ async def add(
         raise refused(Message.of(error)) from None
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
-    # Warn of settings that are allowed, but work badly.
     if warning := weakness(parsed):
         answer["warning"] = warning
     return answer
@@ -83,7 +81,8 @@ async def join(
 )
 async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
-    # If this peer was in a secure sum, later sums without it could reveal its update.
+    # This set is empty unless updates repeat. If they do, the difference to later sums without this
+    # peer could reveal its update.
     is_exposed = named(node, name).approval_keeper.last_sum_members()
     answer = await _take_part(node, name, Terms(joined=False))
     if is_exposed:
@@ -104,7 +103,6 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
 
 
 async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
-    """Join or leave a job, as `terms` say."""
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
@@ -134,24 +132,20 @@ def named(node: Node, name: str) -> LocalJob:
 
 
 def _membership(job: LocalJob) -> JobMembership:
-    """Return the answer that names a job, and says whether this peer trains it."""
     return {"job": job.id, "name": job.name, "joined": job.is_trained}
 
 
 def _list_entry(job: LocalJob) -> ListedJob:
-    """Build a job's entry in `job.list`."""
     local = job.local
     posted = job.posted
     assert posted is not None
     brief = posted.brief()
     leader = brief["author"]
-    # The live members that train the job, except those whose owners have declined it or withdrawn.
     trainers = [
         entry.peer_id
         for entry in local.overlay.members.live()
         if entry.learner and entry.peer_id not in local.progress.withdrawals
     ]
-    # In a closed study, only the members of its sites train.
     if posted.job.study.closed:
         site_members = local.sites.members_of_all(posted.job.study.sites)
         trainers = [peer for peer in trainers if peer in site_members]

@@ -1,8 +1,8 @@
 """Collects the control API's methods, for calls, for `rpc.discover` and for the documentation.
 
-A method is a function with the decorator `@method` (`daemon.control.declaring`). The methods come
-from `daemon.api`, and from the optional `gossipd_study.api`. The second is imported only when a
-client asks for a method that the core lacks, so a daemon that only trains does not load it.
+A method is a function with the decorator `@method` (`daemon.control.declaring`). Those of the
+optional `gossipd_study.api` are imported only when a client asks for a method that `daemon.api`
+lacks, so a daemon that only trains does not load them.
 """
 
 from __future__ import annotations
@@ -66,6 +66,7 @@ class MethodTable(Mapping[str, Method]):
         _import_modules(CORE_API)
         unbound = DECLARED.get(name) or declared()[name]
         is_about_job = LocalJob in subjects_of(unbound.handler)
+        # Fill in the handler's parameters that have these types.
         bound = about(unbound, {Node: self.node, LocalJob: self.job})
         if self.job.id:
             bound = self._for_added_job(bound, is_about_job=is_about_job)

@@ -57,7 +57,7 @@ async def revoke(
     # key is still valid until it is revoked.
     forgotten = _id_in(peer) if credentials.is_founder else ()
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
-    # Find the member's entry, also if it is a former member; None if it is forgotten.
+    # The entry is None for a forgotten peer.
     former = node.overlay.table.former.get(revoked)
     entry = former.member.entry if former is not None else node.overlay.table.get(revoked)
     if revoked == node.overlay.my_id:
@@ -74,7 +74,6 @@ async def revoke(
     # Store and spread the revocation. As it is valid, this fails only if there are too many.
     if not await node.exclude(revocation):
         raise refused(f"the network has {MAX_REVOCATIONS:,} revocations: ask the founder")
-    # The member is revoked. Deal with the jobs that it has submitted.
     answer: RevokedMember = {
         "revoked": revoked,
         "name": (site_of(entry.chain) or entry.name) if entry else "",
@@ -87,8 +86,7 @@ async def revoke(
 
 
 def _text_on_added_jobs(node: Node, revoked: str) -> str:
-    """Return a text that tells the user what happens to the jobs that a revoked member has added,
-    or '' if there are none.
+    """Say what happens to the jobs that a revoked member has added; '' if there are none.
 
     These jobs are not submitted again, because that would begin a new training of each, in the name
     of this peer.
@@ -105,13 +103,12 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     """Submit the network's first job again if its leader was revoked, because new members do not
     accept a job from a revoked leader.
 
-    The result has the name of the new run as `submitted`. If nothing was submitted, that is '', and
-    a `warning` says why the job could not be.
+    `submitted` in the result is the new run's name, or ''. A `warning` says why a job that needed
+    it could not be submitted.
     """
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}
-    # A new run with differential privacy would spend more of the budget.
     if first.posted.job.privacy.active:
         return {"submitted": "", "warning": NEW_BUDGET}
     # Submitting the job would approve it without the owner's consent. The same holds for its

@@ -80,11 +80,9 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "headline": headline(node, job).to_json(),
         "uptime_s": time.monotonic() - node.started_at,
         "clock": look_at_clock(node).to_json(),
-        # Whether another daemon runs with a copy of this peer's data directory.
         "duplicate": str(other_daemon(node)),
         "members": len(live),
         "join_error": _join_error(node),
-        # Whether and how the other members can dial this peer.
         "reach": reach(node).to_json() if node.signer is not None else None,
         "neighbours": sorted(node.overlay.links),
         "wanted": sorted(node.overlay.graph.wanted),
@@ -96,7 +94,6 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
-        # The added jobs. The first job's `id` is empty.
         "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {
@@ -183,7 +180,6 @@ async def subscribe(
 
 
 def _membership(node: Node) -> OwnCertificate:
-    """Return this peer's role, when its certificate expires, and the reason if it was revoked."""
     if node.signer is None:
         return {"role": None, "certificate_expires_at": None, "revoked": None}
     certified = node.signer.certified
@@ -196,7 +192,7 @@ def _membership(node: Node) -> OwnCertificate:
 
 
 def _join_error(node: Node) -> str:
-    """Return why this peer could not join other members; '' if it has joined or did not try."""
+    """Return why the last dial failed, if this peer is the only live member; otherwise ''."""
     failures = node.events.since(0, prefix="dial.failed")
     alone = len(node.overlay.members.live()) == 1
     return str(failures[-1].data["reason"]) if failures and alone else ""

@@ -60,9 +60,7 @@ GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")
 
 
 def _robust(chosen: Robust, degree: int) -> Tolerance:
-    """Describe the job's robust rule: how many Byzantine neighbours the job assumes (`liars`), and
-    how many the rule can tolerate with `degree` neighbours.
-    """
+    """Describe the job's robust rule for a peer with `degree` partners."""
     return {
         "rule": chosen.rule if chosen.active else "mean",
         "liars": chosen.liars if chosen.active else 0,
@@ -72,9 +70,6 @@ def _robust(chosen: Robust, degree: int) -> Tolerance:
 
 
 def _certificate(entry: MemberEntry) -> MemberCertificate:
-    """Return a member's role and when its certificate expires. Both are None in a network without
-    certificates.
-    """
     if not entry.chain:
         return {"role": None, "expires_at": None}
     certified = read_chain(entry.chain)
@@ -91,9 +86,6 @@ def _not_joined(message: Message | str, *, outcome: str = "declined", why: str =
 async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
     """Run `graph_report.describe` in a child process that ends with this call, and return its
     result.
-
-    `rounds` has the graph of each round, and `at` is the index of the round to describe. `rule`
-    names the mixing weights, and `me` is this peer's id.
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails.
     """
@@ -139,7 +131,6 @@ def _member(
     overlay = node.overlay
     entry = member.entry
     has_known_links = entry.peer_id in overlay.links or entry.peer_id == overlay.my_id
-    # The state of its training, as a neighbour has reported it.
     state = job.local.view.state(entry.peer_id)
     # The member's entry in this job says whether it trains (`learner`), and on which part of a
     # shared data set. There, parts count from 0, and -1 means none.
@@ -169,9 +160,7 @@ def _member(
 
 
 def _trains(job: LocalJob, member: Member) -> str:
-    """Return the column `trains` of a member: 'yes', 'no', or another state of its training, such
-    as 'paused'.
-    """
+    """Return 'yes', 'no', or another state of the member's training, such as 'paused'."""
     peer = member.entry.peer_id
     if not member.is_live or job.posted is None:
         return "no"
@@ -217,8 +206,8 @@ async def topology(
     round_number = round or job.local.progress.position.round + 1
     posted = job.posted
     weights_rule = posted.job.gossip.mixing if posted is not None else "metropolis"
-    # A round's *phase* is its index within the period. The spectral gap of a whole period is
-    # computed only for small graphs.
+    # A round's *phase* is its index within the period. For a small network, build the graphs of all
+    # phases, from which the report computes the spectral gap of the whole period.
     period = job_graph.topology.period if which == "mixing" else 1
     wanted_phase = (round_number - 1) % period
     phases = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (wanted_phase,)
@@ -383,7 +372,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     try:
         async with node.certificate_lock:
             enrolled = await enrol(_tcp(node), ticket, credentials.key)
-            # Take the new certificate only if it names a site that this peer does not have yet.
+            # Take the new certificate only if it names a site, and not the one that this peer has.
             if read_chain(enrolled.chain).site not in ("", credentials.site):
                 credentials.renew(enrolled.chain)
                 node.use_certificate()

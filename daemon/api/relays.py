@@ -51,7 +51,8 @@ async def add(
         code = read_code(relay_code)
     except ValueError as error:
         raise refused(str(error)) from None
-    # List them before the relay is added, because members then announce their versions anew.
+    # Find the older members before the relay is added, because members then announce their versions
+    # anew.
     older = _older_members(node)
     try:
         await add_relay(
@@ -117,7 +118,8 @@ def _older_members(node: Node) -> list[MemberEntry]:
     """
     protocols = node.catalogue.versions.protocols()
     for peer, release in node.catalogue.versions.known().items():
-        # A release that PROTOCOLS does not list is newer than this one, so it knows relays.
+        # `protocols` lacks this peer, and the members whose releases PROTOCOLS does not list. Such
+        # a release is newer than this peer's, so it knows relays.
         if release != EARLIER_RELEASES:
             protocols.setdefault(peer, PROTOCOLS.get(release, RELAYS_SINCE))
     return [

@@ -31,24 +31,21 @@ from overlay.addresses import joined_address, split_address
 
 
 class ControlApi:
-    """The control API of a daemon. While the daemon replaces its node, calls wait for the
-    new node.
-    """
+    """The control API of a daemon."""
 
     def __init__(
         self, config: Config, events: EventLog, application: Application, nursery: trio.Nursery
     ) -> None:
         self.events = events
         self.application = application
-        self.binds: list[str] = []  # the addresses of the listeners
+        self.binds: list[str] = []  # the addresses of the open listeners
         self.websockets = OpenWebsockets()
         self._nursery = nursery
-        # The node whose methods are called; None until the first call of `ControlApi.serve`.
         self._node: Node | None = None
         self._transfers = Transfers(config.data_dir)  # uploads and downloads of model files
-        self._auditor = Auditor(config.data_dir)  # writes calls into the audit log
+        self._auditor = Auditor(config.data_dir)
         self._refusals = Refusals()  # counts the requests that had no valid token
-        # Set and renewed whenever a new node takes over. This wakes the calls that wait for it.
+        # Set, and replaced by a new event, whenever a new node takes over.
         self._replaced = trio.Event()
         # Give the application the parts with which it can open further listeners of its own.
         application.serve(
@@ -104,7 +101,6 @@ class ControlApi:
         )
 
     async def _average(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
-        """Handle an HTTP request that averages tensors with other members (an ASGI handler)."""
         await average.serve(await self._current(), self._auditor, scope, receive, send)
 
     async def _current(self) -> Node:
@@ -133,5 +129,4 @@ class ControlApi:
 
 
 def _job_named(node: Node, name: str) -> LocalJob:
-    """Return the job with this name, or the default job for ''. Raises RpcError."""
     return named(node, name) if name else node.catalogue.usual()

@@ -8,7 +8,8 @@ There are two ways:
   written the mean into the same memory.
 
 Rules kept here:
-- the values are copied before they are checked, so the caller cannot change them afterwards;
+- the values are copied out of the shared memory before they are checked, so the caller cannot
+  change them after the check;
 - without usable shared memory, the answer is 404, and nothing has happened. A daemon of release
   0.4.0 answers the same, so in both cases the client falls back to `POST /average`;
 - a mean that cannot be written to the memory goes into the answer's body.
@@ -40,9 +41,7 @@ class TensorBody(Upload):
     """Reads the safetensors file of a request, from its body or from shared memory, and sends the
     answer in the same way. `size_bytes` is the file's size.
 
-    Call `read_into` for the file's header, then `read_values` once, and then `answer`. The base
-    class reads the HTTP body: its `read_into` fills a buffer with the next bytes, and its `finish`
-    reads the end of the request.
+    Call `read_into` for the file's header, then `read_values` once, and then `answer`.
     """
 
     def __init__(self, scope: dict[str, Any], receive: Receive) -> None:
@@ -85,6 +84,7 @@ class TensorBody(Upload):
             with suppress(OSError):
                 await trio.to_thread.run_sync(self._memory.write, parts)
                 headers.append((SHARED_HEADER, b"%d" % sum(map(len, parts))))
+                # The mean is in the shared memory now, so the body stays empty.
                 parts = []
         await send_parts(parts, CONTENT_TYPE, self._receive, send, headers)
 

@@ -87,8 +87,8 @@ async def make_ticket(
         raise refused(f"{PLAIN}; here a peer stands for a site by its name: gossipd start --name")
     registrar = _registrar(node)
     site_warnings = []
-    # The test with `is` tells the default from a 3600 that the client has given, which is another
-    # object.
+    # A client may give 3600 on purpose. That float equals TTL_S but is another object, so `is`
+    # holds only if the client has given no `ttl_s`.
     if site is not None and ttl_s is TTL_S:
         ttl_s = SITE_TTL_S
     checked_role: Role = "issuer" if role == "issuer" else "member"
@@ -193,7 +193,7 @@ async def _listen_for_others(node: Node) -> Node:
 
 async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
     """Return the addresses for a ticket, and a warning if not everybody can reach them. If they are
-    all private, it first asks the router to forward a port. Raises RpcError if there is no address.
+    all private, first ask the router to forward a port. Raises RpcError if there is no address.
     """
     if not (addresses := ticket_addresses(node)):
         raise refused(
@@ -207,14 +207,14 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
             )
         )
     table = node.overlay.table
-    # With relays, the ticket works if one of them is online.
     if relay_addresses(table):
         is_relay_online = any(map(table.is_live, table.relays))
         return addresses, NO_MESSAGE if is_relay_online else NO_RELAY_ONLINE
     # This peer does not listen, so the ticket has only other members' addresses.
     if node.overlay.address == NOWHERE:
         return addresses, NO_MESSAGE
-    # Judge by the best address: if that is loopback or private, there is no public one.
+    # `min` gives the sort key of the most public address. If even that is loopback or private, all
+    # are.
     is_loopback_only, is_private_only = min(map(_public_first, addresses))
     if is_loopback_only:
         return addresses, LOCAL_TICKET

@@ -1,7 +1,6 @@
 """The control API's methods that issue, list and revoke named tokens.
 
-With each call, the audit log records to whom the token belongs. Each token can be revoked on its
-own.
+With each call, the audit log records to whom the token belongs.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ async def issue(
     read_only: Annotated[bool, "whether it can only call methods that change nothing"] = False,
 ) -> IssuedToken:
     """Make a token for one person. It is shown only once."""
-    # Otherwise its holder could keep access after a revocation, through a second token.
+    # If a named token could issue another, its holder could keep access after a revocation.
     if WHO.get().startswith(NAMED):
         raise RpcError(Code.NOT_ALLOWED, "a named token cannot issue others; use the socket")
     if not re.fullmatch(r"[\w.@-]{1,64}", name):

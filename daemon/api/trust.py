@@ -66,7 +66,6 @@ async def disallow(
 
 
 async def _permit(node: Node, names: list[str], allowed: bool) -> AllowedNames:
-    """Add `names` to what jobs may use, or remove them if `allowed` is false."""
     if wrong := [problem for name in names if (problem := check_allowed(str(name)))]:
         raise refused(wrong[0])
     for job in node.catalogue.jobs():

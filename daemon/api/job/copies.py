@@ -6,8 +6,9 @@ Rules kept here:
 - only files that gossipd has named itself are deleted, so the owner's own files never are;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
   for a job that is not submitted or not joined;
-- the hashes are used to compare the records of later totals with those of earlier totals. So if any
-  totals were sent, the deletion is noted in the store before the hashes are deleted.
+- totals that differ from earlier ones by only a few records would reveal these, and gossipd needs
+  the hashes to notice that. So if any totals were sent, the store first notes the deletion, which
+  makes the next totals wait for the owner's approval.
 """
 
 from __future__ import annotations
@@ -75,7 +76,7 @@ class Copies:
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
     """Sort the copies into those that can be deleted and those that stay."""
-    # `catalogue.shown()` lists only posted jobs.
+    # `catalogue.shown()` lacks the jobs that are not submitted yet.
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     other_jobs = [
         other
@@ -139,8 +140,7 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
     # The databases also have digests (sums of hashes) of the records that the owner has approved.
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
-        # `last_group` names the sites of a job's last totals. Both changes delete the digests;
-        # `note_deletion` also makes the next totals wait for the owner's approval.
+        # `last_group` names the sites of a job's last totals. Both changes delete the digests.
         has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())
         change = record_hashes.note_deletion if has_sent_totals else record_hashes.delete_digests
         node.store.change(change)

@@ -44,8 +44,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
     source = config.data.source or complete_job.data.source
     min_records = config.share.least_records
     try:
-        # Another process reads the table and computes the figures. Columns for which it gives no
-        # figures are listed as `withheld` below.
+        # Another process reads the table and computes the figures.
         own_figures: Figures = await ask(
             ColumnFigures(
                 source, complete_job.to_json(), config.own_table(complete_job.name), min_records
@@ -103,7 +102,6 @@ async def scales(job: LocalJob, /) -> AgreedScales:
         return {"run": job.local.progress.run, "owners": [], "changed": {}, "logarithms": []}
     complete_job = await _job_with_columns(job, posted)
     owner_figures = _figures_by_owner(job, run := posted.run)
-    # `agreed` combines the owners' figures into new scales. List the columns that it changes.
     before = await _columns_of(complete_job)
     after = agreed(before, owner_figures.values())
     changed: dict[str, ScaleChange] = {
@@ -139,8 +137,8 @@ async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"
 
 
 async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
-    """Return the complete job. A long list of columns is not inside the posted job, but attached to
-    it, and is added here. Raises RpcError.
+    """Return the job's settings with its columns. If these are many, the posted job has only their
+    hash, and they may have to be fetched first. Raises RpcError.
     """
     try:
         # The callback would be told why the columns are not here yet; that is ignored.

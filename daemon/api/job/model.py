@@ -118,15 +118,14 @@ async def export(
     elif best:
         exported = await _export_kept(job, target, run, BEST_FILE)
     exported = exported or await _export_last(job, target, run)
-    # Add the run's provenance and this member's signature to the file.
     provenance = await provenance_for_export(job, run)
     with _file_errors():
         signer = job.local.overlay.signer
         exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, provenance, signer)
     if not best or last_complete:
         return exported
-    # The best model was wanted, but the last one was written if there is none. Say which model the
-    # file has, and why this peer has chosen no best model.
+    # If the run has no best model, the last one was written. So say which model the file has, and
+    # why.
     reason = job.local.progress.results.not_chosen if run == job.run else ""
     notes = await trio.to_thread.run_sync(
         lambda: about_export(target, wanted=BEST, not_chosen=reason)
@@ -172,8 +171,8 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     from the run's checkpoint.
     """
     progress = job.local.progress
-    # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise the run's
-    # checkpoint may lack that model; `make_final` then repairs it, or raises.
+    # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise
+    # `make_final` checks that the checkpoint of an ended run has it, and repairs that or raises.
     learner_has_final_model = run == job.run and progress.is_ready and progress.state.is_finished
     if not learner_has_final_model:
         await make_final(job, run)
@@ -190,8 +189,8 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
 
 
 async def _refuse_if_other_runs(job: LocalJob, run: str) -> None:
-    """The current `run` has no model here, and no learner will start. If other runs have a
-    checkpoint, raise an RpcError that names them.
+    """Raise an RpcError that names the runs with a checkpoint, if there are any. This is for a
+    current `run` that has no model here, and will get none.
     """
     other_runs = [saved.run for saved in await StoredRuns(job).all() if saved.newest is not None]
     if other_runs:
@@ -273,7 +272,7 @@ async def _gather(
         message = "the network has another job now; try again when it trains"
         raise RpcError(Code.NOT_TRAINING, message)
     began = time.monotonic()
-    own_rounds: list[int] = []  # the rounds whose models were written
+    own_rounds: list[int] = []
     for number in range(moments):
         snapshot, model = await run.ask(Snapshot(), SnapshotTaken)
         if snapshot.round in own_rounds:  # no further round was completed
@@ -320,7 +319,7 @@ async def _write_about(
     complete_job = await job.attachments.whole(settings, lambda reason: None)
     complete_job = complete_job.prepared_by(local.progress.data.preparation)
     complete_job = complete_job.frozen_by(local.progress.model.freezing)
-    # What the sandbox lets the job's code access.
+    # `reach` is what the sandbox lets the job's code access.
     reach = reach_of(job.config, complete_job, folder)
     about = {
         "job": await trio.to_thread.run_sync(complete_job.to_json),
@@ -378,7 +377,6 @@ async def import_file(
 
 
 async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
-    """Send a command to the learner, and return its reply, which has the type `answer`."""
     with _learner_errors():
         reply, _ = await (await _current_run(job)).ask(command, answer)
     return reply
@@ -402,7 +400,6 @@ async def _current_run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Ru
 
 @contextlib.contextmanager
 def _learner_errors() -> Iterator[None]:
-    """Convert the learner's errors to RpcErrors."""
     try:
         yield
     except NotTraining as error:

@@ -94,7 +94,6 @@ async def show(
         return cast("ShownJob | NoJob", without_credentials(await show(node, job, run)))
     job = _job_with_run(node, run) or job
     board = job.board
-    # The comparison of records decides whether the owner has to approve a change of the data.
     await job.extension.wait_for_comparison()
     if run and (board.posted is None or run != board.posted.run):
         return await _show_earlier_run(job, run)
@@ -106,7 +105,6 @@ async def show(
     changes = board.changes
     default_choice = job.defaults.current()
     template = job.templates.current() if posted.job.trains_script else None
-    # The template is shown only at the peer that has submitted the job.
     own_template = template if posted.run == board.own_run else None
     return {
         **posted.brief(),
@@ -141,7 +139,9 @@ async def show(
 
 
 def _written_length(job: LocalJob, template: Job) -> WrittenLength:
-    """Return the number of rounds and steps as the leader wrote them in the template."""
+    """Return the run length that the leader wrote. `is_assumed` is true if the template had to be
+    guessed, because an earlier release has submitted the job.
+    """
     length = written_length(template)
     return {
         "rounds": length.get("rounds"),
@@ -229,7 +229,6 @@ async def _describe_code(job: LocalJob, settings: Job, before: Job | None) -> Br
         "text": text,
         "hash": code_hash(text) if text is not None else "",
         "before": await attachments.code(before) if before is not None and had_code else None,
-        # What this machine's sandbox cannot prevent, and which places it lets the code read.
         "not_prevented": list(not_prevented()),
         "reads": readable_places(reach_to_read(job.config, settings)),
     }
@@ -285,7 +284,8 @@ async def approve(
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
     await _check_code_was_read(job, posted.job, code)
-    # A standing approval is kept if the owner was asked only because the records have changed.
+    # An owner with a standing approval may be asked only because the records have changed. The
+    # answer to that must not end the standing approval.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
     stays_standing = asks_only_for_data and job.board.approval.covers_later_jobs
     # Likewise, keep a lower `least_records` that the owner has approved for this run. `lowered_for`
@@ -299,12 +299,10 @@ async def approve(
     if job.run == run:
         job.extension.approve_change(data_digest)
     try:
-        # An owner who approves takes part again.
         job.withdrawals.end()
     except OSError as error:
         raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
     answer: Approval = {"run": run, "approved": True}
-    # Warn if later jobs could now spend privacy budget without an approval or a limit.
     if warning := unlimited(job):
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
@@ -374,9 +372,7 @@ async def submit(
     if fresh:
         training = dataclasses.replace(parsed.training, start="fresh")
         parsed = dataclasses.replace(parsed, training=training)
-    # `uncorrected` is given only if a training script submits the job.
     script = None if uncorrected is None else ScriptTraits(uncorrected[:MAX_REASON], has_samples)
-    # For a table, the answer waits for the comparison of its records; see `post`.
     has_table = bool(parsed.data.columns)
     return await post(current, parsed, script=script, copy_of=copy_of, awaits_comparison=has_table)
 
@@ -408,13 +404,12 @@ async def post(
     awaits_comparison: bool = False,
 ) -> SubmittedJob:
     """Submit `settings` as the network's job, and return the answer with all hints for the user.
-    The options are those of `LocalJob.submit`. Raises RpcError.
+    `is_repeat`, `script` and `copy_of` go to `LocalJob.submit`. Raises RpcError.
 
     With `awaits_comparison` or `is_repeat`, it first waits for the comparison of the records, so
     that the answer can say whether the owner must approve them.
     """
-    # Refuse jobs that cannot work: frozen layers with random weights, or too few members for a
-    # secure sum.
+    # Refuse a job that would freeze layers with random weights.
     if reason := freezing.refusal(job.local, settings.model):
         raise job_invalid(reason)
     check_enough_members(job, settings)
@@ -426,8 +421,7 @@ async def post(
         raise refused(Message.of(error)) from None
     await note_run(job.config.peer_dir, settings.name, posted.run)
     answer: SubmittedJob = {"version": posted.version, "digest": posted.digest, "run": posted.run}
-    # The job is submitted. The rest adds hints: first whether this peer's own owner still has to
-    # act, then what gossipd has chosen, and what the job means for privacy and accuracy.
+    # The job is submitted. The rest only adds hints to the answer.
     if job.board.withdrawal:
         answer["withdrawal"] = text_with_job(STILL_OUT, job.local.added_name)
     elif approval := await _own_approval(job, waits=is_repeat or awaits_comparison):
@@ -456,7 +450,6 @@ async def _own_approval(job: LocalJob, *, waits: bool) -> str:
     run = job.run
 
     def is_comparing() -> bool:
-        """Whether the comparison of this run's records is still worth waiting for."""
         if not waits or job.run != run or not job.is_trained:
             return False
         return job.extension.may_find_change and not job.obstacle
@@ -483,7 +476,6 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return
     keeper = job.approval_keeper
-    # Count the study's sites. For another job, count the members that could take part.
     count = len(settings.study.expected or keeper.possible() | keeper.older())
     if count < MIN_MEMBERS:
         message = Message(
@@ -501,8 +493,8 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
 async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | None) -> Job:
     """Parse and check the job that a client gives as an object or as TOML text. Raises RpcError."""
     # Parse in a thread, because thousands of columns take seconds, and heartbeats must go on
-    # meanwhile. Pinning a base may even take minutes,
-    # so a daemon that stops abandons the thread.
+    # meanwhile. Hashing the files of a base may even take minutes, so a daemon that stops abandons
+    # the thread.
     parsed = await trio.to_thread.run_sync(
         _parse_job, job, toml, config.bases_dir, abandon_on_cancel=True
     )
@@ -512,7 +504,6 @@ async def checked_job(config: Config, job: dict[str, Any] | None, toml: str | No
 
 
 def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) -> Job:
-    """Parse a job from exactly one of `table` and `toml`. Raises RpcError."""
     try:
         if toml is not None and table is None:
             return job_from_toml(toml, source="job", bases_dir=bases_dir)
@@ -572,9 +563,6 @@ async def resume(job: LocalJob, /) -> JobOrder:
 
 
 def _order(job: LocalJob, order: str) -> JobOrder:
-    """Give the order PAUSE, STOP or GO_ON to all peers. Raises RpcError if there is no job, or if
-    this peer may not submit jobs.
-    """
     if job.posted is None:
         message = "there is no job yet"
         raise job_invalid(message)

@@ -87,7 +87,7 @@ async def sent(
     # The entries are stored by the hour, so `since` counts hours from the Unix epoch.
     days_back = min(max(days, 0.0), now / DAY_S)
     since = int((now - days_back * DAY_S) // HOUR_S)
-    # Write the entries that are still in memory, so that the store has all of them.
+    # Some entries may still be only in memory.
     await node.catalogue.sent.write()
     entries = await store.in_thread(store.sent, since, bounded)
     members = node.overlay.members
@@ -137,8 +137,8 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    # The ε is booked on the current run, but any approved run may have spent it. So each approved
-    # run gets an entry too, of 0, which marks that its budget may be used up.
+    # The declared ε is added to the current run, but any approved run may have spent it. So each of
+    # these gets an entry of 0. Having an entry marks that a run's budget may be used up.
     if epsilon:
         for known_job in node.catalogue.jobs():
             if known_job.board.approval.run:

@@ -6,10 +6,11 @@
 `experiment.number` above 0.
 
 Rules kept here:
-- a repeat gets another seed. So it is a new training, even if it continues from the last model, and
-  the owners are asked once for approval. With the same seed, another sum group would
-  begin with the same weights and nearly the same updates, and each peer refuses that
-  (`learner.sums.repeats`);
+- a repeat gets another seed. With the same seed, its sums would have nearly the same updates as the
+  last run's, but perhaps other members. The difference could reveal an update, so each peer would
+  refuse them (`learner.sums.repeats`);
+- the new seed makes a repeat a new training, even if it continues from the last model, so the
+  owners are asked once for approval;
 - `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is
   never reduced to one site;
 - only a job that may run at this peer can be posted again, because posting makes this peer its
@@ -46,7 +47,7 @@ from learner.job.settings import Job
 from learner.metadata.totals import has_plain_totals
 from learner.schema import suggestion
 
-# The store's key for the sites that this owner has dropped by name.
+# The store's key for `excluded_sites`.
 EXCLUDED_KEY = "excluded_sites"
 NO_ROSTER = Message(
     "the job has no roster (study.sites), so it waits for no site",
@@ -203,9 +204,9 @@ def _new_sites(
     # `sites.of` gives '' for a member that is certified for no site.
     joined = {*map(job.local.sites.of, trainers)} - {""}
     excluded = excluded_sites(job) - add
-    # A site that the owner has dropped from a closed study does not return by itself. If the owner
-    # names it in `without` again, list it all the same, so that the name is accepted. The caller
-    # then drops it.
+    # A site that the owner has once dropped from a closed study does not return by itself. But if
+    # `without` names it again, it stays in the result. The caller accepts in `without` only the
+    # names of the roster and of this result, and then drops those sites.
     if study.closed:
         joined -= excluded - without
     return sorted((joined | add) - {*study.sites}) if study.sites else []
@@ -222,9 +223,7 @@ def excluded_sites(job: LocalJob) -> set[str]:
 
 
 def exclude_sites(job: LocalJob, dropped: Iterable[str], *, but: Iterable[str]) -> None:
-    """Add `dropped` to the stored excluded sites. Sites in `but` that were excluded earlier are no
-    longer excluded.
-    """
+    """Update the stored excluded sites: remove those in `but`, and then add those in `dropped`."""
     excluded = (excluded_sites(job) - set(but)) | set(dropped)
     job.local.remember({EXCLUDED_KEY: json.dumps(sorted(excluded))})
 
@@ -256,8 +255,7 @@ def _posted(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
     """Return the current job. Raises RpcError unless this peer's owner may post it again as its
     leader.
 
-    With `compares_anew`, an open question about changed records is no obstacle, because the new run
-    compares the records again.
+    With `compares_anew`, an open question about changed records is no obstacle.
     """
     if (posted := job.posted) is None:
         submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")
@@ -318,8 +316,7 @@ def _for_peers(settings: Job, count: int) -> Job:
     peers that can train now.
     """
     min_peers = min(settings.training.min_peers, max(count, min_sites(settings)))
-    # If each round uses all records (`whole_rounds`), a peer's update stays about the same. Two
-    # sums that differ by that peer would reveal it, so every sum needs all peers.
+    # If each round uses all records (`whole_rounds`), updates repeat, so every sum needs all peers.
     if settings.privacy.secure_aggregation and whole_rounds(settings, count):
         min_peers = max(min_peers, min(count, MAX_MEMBERS))
     return replace(settings, training=replace(settings.training, min_peers=min_peers))

@@ -46,7 +46,7 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     """The job's runs at this site, each with its date, what has changed, and its answer.
 
     Those of training scripts also have a row's number, a name, a config and final metrics."""
-    # Write the metrics that are still in memory, and describe the runs of scripts.
+    # Some metrics may still be only in memory.
     await job.local.rounds.write()
     script_runs: list[DescribedRun] = []
     if job.posted is not None and has_table(job):
@@ -56,7 +56,7 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     saved = await StoredRuns(job).all_but(described)
     trained = [run for run in saved if run.metadata and run.metadata.round]
     other_runs = await node.application.describe_runs(job, trained, with_current=not script_runs)
-    # The reply has the current run first, and then the others by falling number.
+    # Reversed below: the current run comes first, and then the others from the newest.
     ordered = sorted(
         [*other_runs, *script_runs], key=lambda run: (run["is_current"], run["number"])
     )
@@ -79,7 +79,6 @@ async def report(
         raise job_invalid(f"a metric's name has at most {MAX_NAME_LENGTH} characters")
     finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
     names = add_reported(job.local.run_table, run, finite)
-    # If it is the current run, update the scores that this peer shares with the other members.
     if names and job.posted is not None and job.posted.run == run:
         SharedScores(job.local, job.notices).post(job.posted.job)
     return {"names": names}
@@ -160,8 +159,9 @@ async def _old_runs(job: LocalJob) -> list[SavedRun]:
     experiments = {posted.job.experiment.number}
     readable = [saved for saved in runs if saved.newest is not None]
     if readable and all(saved.run != posted.run for saved in readable):
-        # The current run has no checkpoint yet, so keep the newest one. The run may still start
-        # from that model, or may be waiting for a script that continues that experiment.
+        # The current run has no checkpoint yet, so keep the newest run that has one. The current
+        # run may still start from its model, or may wait for a script that continues its
+        # experiment.
         needed.add(readable[0].run)
         experiments.add((readable[0].job or posted.job).experiment.number)
     # Keep all runs of these experiments, because their scripts may ask for them again.

@@ -4,7 +4,8 @@
 the other scripts follow. A script attaches to a run in order to train it, or to get its final model
 if the run has ended. A *missed* run has ended without this peer.
 
-The `action` of an `Answer` tells the script what to do, and its `version` is the id of a run.
+The `action` of an `Answer` tells the script what to do, and its `version` is the id of a run. In
+the API's reply, that id is called `run`.
 """
 
 from __future__ import annotations
@@ -92,8 +93,7 @@ async def find_run(
     request = Request(name, config or {}, experiment, fresh_after)
     job.on_script_asking()
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
-    # Two answers need more work: the script waits for a run that this peer may have missed, or it
-    # asks for an earlier run that has ended here.
+    # A script that waits for a certain version may have missed that run.
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
@@ -113,10 +113,9 @@ async def find_run(
 
 
 async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
-    """Check that an earlier run's stored model is its final model, before a script attaches to that
-    run.
+    """Return the answer `finished` if the stored model of its run is the final model.
 
-    If it is not, the script is told to wait, and fetches the model from other peers meanwhile. They
+    Otherwise the script is told to wait, and fetches that model from other peers meanwhile. They
     give only models of the current experiment, so for an older experiment the script is refused.
     """
     if await is_final(job, finished.version):

@@ -46,7 +46,7 @@ async def status(job: LocalJob, /) -> TrainStatus:
     """The state of training, at this peer and at its neighbours."""
     local = job.local
     posted = job.posted
-    # By member: why it does not train. `local.view` has what the neighbours have reported.
+    # By member: why it does not train.
     left_out = job.left_out.members()
     neighbours: dict[str, NeighbourTraining] = {
         peer: {
@@ -85,7 +85,6 @@ def progress_of(job: LocalJob) -> TrainProgress:
         "final_models": None,
         "untrained_parts": _untrained_parts(job),
     }
-    # Warn of a peer without progress, or of an unusually long wait.
     if delay := hold_up(job):
         answer["warnings"].append(str(delay.message))
     comparison = job.final_models.compare()
@@ -97,7 +96,6 @@ def progress_of(job: LocalJob) -> TrainProgress:
             "away": sorted(map(local.name_of, comparison.away)),
             "text": str(job.final_models.verdict(job.posted.job)),
         }
-    # The run has had its merge. Add whether that gave all peers the same model.
     if answer["merged"] is not None:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
@@ -105,13 +103,15 @@ def progress_of(job: LocalJob) -> TrainProgress:
 
 
 def _untrained_parts(job: LocalJob) -> list[list[int]]:
-    """Return the first and last number of each range of parts that no peer trains."""
+    """Return the ranges of a shared data set's parts that no peer trains, counted from 1. For
+    example, [[2, 4]] means the parts 2, 3 and 4.
+    """
     local = job.local
     if job.posted is None or local.progress.part is None:
         return []
     table = local.overlay.members
     if local.progress.state in (State.FINISHED, State.FINISHED_ALONE):
-        # The others may have left after their work.
+        # Count absent members too, because they may have left after their work.
         entries = [member.entry for member in table.members()]
     else:
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
@@ -128,7 +128,7 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
     """
     sizes = job.local.sizes
     posted = job.posted
-    # `counts_in_run` uses the provenance to select the sites that are listed.
+    # Once the run has ended, only the sites that have trained the model are listed.
     provenance = job.provenance.current()
     claims = {peer: n for peer, n in sizes.claims.items() if counts_in_run(job, provenance, peer)}
     weighs_by_records = posted is not None and weighs_records(posted.job)
@@ -224,8 +224,8 @@ async def prepare(
         named = f"the job names its own (data.preparation = {settings.data.preparation})"
         raise refused(f"{named}; to change that, submit it with another one")
     await job.local.store.in_thread(preparation.remember, job.local.store, run, version)
-    # Load the data again also if the current run is waiting for this choice, because it continues
-    # from the chosen run.
+    # A current run with the reason PREPARATION continues an earlier run, and waits for this choice
+    # about that run.
     if (
         run == job.local.progress.run
         or job.local.progress.status.reason_code == reasons.PREPARATION
@@ -235,7 +235,6 @@ async def prepare(
 
 
 def _needs_learner(job: LocalJob) -> None:
-    """Raise RpcError if this daemon does not train at all."""
     if not job.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
 
@@ -258,7 +257,6 @@ async def get(
     if run and run != job.local.progress.run:
         await StoredRuns(job).check(run)
     run = run or ("" if job.posted is None else job.posted.run)
-    # Keep the client's numbers in the allowed range.
     bounded = max(0, min(limit, MAX_HISTORY))
     first = max(0, min(since, 2**53))
     end = before if 0 < before < 2**53 else 2**53

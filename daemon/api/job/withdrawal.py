@@ -69,8 +69,8 @@ async def _end_participation(node: Node, job: LocalJob, kind: str, *, delete: bo
     """
     if job.posted is None:
         raise job_invalid(NO_JOB)
-    # If this peer was in a secure sum, the difference to later sums without it could reveal its
-    # update.
+    # This set is empty unless updates repeat. If they do, the difference to later sums without this
+    # peer could reveal its update.
     is_exposed = bool(job.approval_keeper.last_sum_members())
     try:
         await job.withdraw(kind)
