@@ -23,13 +23,13 @@ from learner.protocol.shared_memory import Payload, Pool
 SCOPE = "average"
 # A start takes about half a second, so after a pause this long it costs less than 1 %.
 IDLE_S = 120.0
-MAX_COMMAND_S = 300.0  # a gigabyte takes only seconds, so after this time the process must hang
+MAX_COMMAND_S = 300.0  # a gigabyte takes only seconds, so a slower process hangs
 
 
 @dataclass(slots=True)
 class _Order:
-    """A command that waits for the process. When `is_done` is set, `answer` has the reply, or is
-    None and `failure` says why.
+    """A command that waits for the process. When `is_done` is set, `result` has the reply and its
+    payload, or is None and `failure` says why.
     """
 
     command: MeanCommand
@@ -53,9 +53,9 @@ class Arithmetic:
 
     async def compute(self, command: MeanCommand, *payload: Payload) -> tuple[MeanStepDone, Buffer]:
         """Return the reply to a command, and its payload. Raises AverageFailed."""
-        # Some commands only check that the values are valid. For a small payload, `passes_plainly`
-        # can do that here. This shortcut is taken only while the process runs: so the first check
-        # of an `average` starts the process, and the other members need not wait for that later.
+        # `passes_plainly` checks the values of a small payload here, without the process. That is
+        # done only while the process runs, so that a call's first check starts it. Otherwise it
+        # would start during the sum, while the other members wait.
         if self._has_process and passes_plainly(command, payload):
             await trio.lowlevel.checkpoint_if_cancelled()
             return MeanStepDone(), bytearray()

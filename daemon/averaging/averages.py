@@ -3,8 +3,8 @@
 The argument `key` of the methods is always the digest of a key.
 
 Rules kept here:
-- the means of a key are numbered. A member that calls for a mean that is over is told the number of
-  the next mean, so a key can be used again. These numbers are lost with a restart;
+- a member that calls for a mean that is over is told the number of the key's last mean, so that it
+  can call for the next one. These numbers are lost with a restart;
 - a note changes nothing here unless its key is in use, and its sender was admitted to that key;
 - calls are paced, so that a tight loop stays below the neighbours' rate limits.
 """
@@ -51,9 +51,7 @@ BURST_S = 2.0
 
 
 class Averages:
-    """The open calls, and what is remembered about the keys of earlier calls. Both are stored by
-    the digests of the keys.
-    """
+    """The open calls, and what is remembered about the keys of earlier calls."""
 
     def __init__(
         self, partners: Partners, start_learner: StartLearner, policy: Callable[[], Policy]
@@ -68,8 +66,9 @@ class Averages:
         self._fetches: dict[LastMean, trio.CancelScope] = {}  # the open calls of `last_mean`
         self._used: dict[str, UsedKey] = {}  # the least recently used key comes first
         self._kept = KeptMeans(partners, policy)
-        # Until when this peer keeps links to the other users, and until when new calls are delayed.
+        # The Trio time until which this peer keeps links to the other users.
         self._linked_until = -math.inf
+        # The Trio time at which the notes of all calls so far would have been sent at NOTES_PER_S.
         self._paced_until = -math.inf
 
     async def run(self) -> None:
@@ -115,8 +114,7 @@ class Averages:
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
-        # The number of the last mean that this peer knows of: from its own calls, or from the mean
-        # that it keeps. The `version` of a kept mean is its number.
+        # The `version` of a kept mean is its number.
         own_kept_mean = self._kept.own(key)
         number = max(
             self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
@@ -161,9 +159,7 @@ class Averages:
         return values
 
     async def _call(self, key: str, request: Request, layout: Layout, values: memoryview) -> Mean:
-        """Check the values, and run a `Call` with them. `key` is the digest of `request.key`."""
-        # `_paced_until` is the time at which the notes of the earlier calls would all have been
-        # sent at the rate NOTES_PER_S. Wait until that is at most BURST_S away.
+        """Wait for the pacing, check the values, and run a `Call` with them."""
         await trio.sleep_until(self._paced_until - BURST_S)
         began = trio.current_time()
         used_key = self._use(key, request.peers, is_call=True)
@@ -180,7 +176,6 @@ class Averages:
         if checking.cancelled_caught:
             text = f"this daemon has not checked the tensors within {request.timeout_s:g} s"
             raise AverageFailed("timeout", text, "raise the timeout")
-        # `after` is the number of the mean from which the caller's values come.
         if request.after is not None and request.after < used_key.number:
             raise outdated(request, used_key.number)
 
@@ -258,11 +253,10 @@ class Averages:
             return
         if used_key is None:
             return
-        # The member's call negotiates the group for a mean (`callers`). A note's `number` is that
-        # of the mean which its sender's call follows.
+        # These notes agree on a group (`callers`). Their `number` is that of the last mean that the
+        # sender knows of.
         if isinstance(note, AverageStep | AverageAgain):
             used_key.on_note(peer, note, has_call=note.key in self._calls)
-            # The member calls for a mean that is over, so tell it the current number.
             if note.is_calling and note.number < used_key.number:
                 self._partners.send(peer, AverageOver(note.key, used_key.number))
         if note.key in self._calls:
@@ -272,8 +266,7 @@ class Averages:
         """Update the open calls after a change of the links. `relinked` is a member with a new
         link, which gets their notes again.
         """
-        # Forget that member's offers to sum with the kept group again. It may have restarted, or
-        # have withdrawn them meanwhile.
+        # Forget that member's offers. It may have restarted, or have withdrawn them meanwhile.
         if relinked:
             for used_key in self._used.values():
                 used_key.offers.pop(relinked, None)

@@ -71,8 +71,8 @@ class Call:
         self._values = values
         self._exponents = exponents
         self.request = request
-        # If the caller's `after` is higher than the last number that this peer knows, it may be
-        # wrong. So `last_number` does not take it over until this call has a mean.
+        # The caller's `after` may be too high. So `last_number` follows it only once this call's
+        # mean exists.
         after = used.number if request.after is None else request.after
         self._number = after + 1  # the number of this call's mean
         self.last_number = used.number  # of the last mean that this peer knows of
@@ -98,17 +98,15 @@ class Call:
             with trio.move_on_at(deadline):
                 async with open_unwrapping_nursery() as nursery:
                     nursery.start_soon(callers.run)
-                    # Try until there is a mean. If another member has it already, fetch it from
-                    # there.
                     while self.mean is None:
                         if callers.is_over:
                             await self._fetch_mean()
                         else:
                             await self._attempt(nursery)
-                    with trio.CancelScope(shield=True):  # shielded; it only copies the mean
+                    with trio.CancelScope(shield=True):  # short: it only copies the mean
                         await on_mean(self.mean)
-                    # Tell the others that this peer has the mean, and go on serving blobs until
-                    # they have it too. If the deadline ends that wait, the call still succeeds.
+                    # Go on serving blobs until the others have the mean too. If the deadline ends
+                    # that wait, the call still succeeds.
                     callers.leave(summed=self._mean_group)
                     await callers.until(lambda: not self._still_summing())
                     nursery.cancel_scope.cancel()
@@ -131,7 +129,6 @@ class Call:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
-        # Enter the blob into the owner's log of sent data, under one of three names.
         share_label = "masked tensor" if self.request.is_masked else "tensor"
         label = share_label if kind == SHARE else WHOLE
         self._local.sent.add(peer, "", label, round=0, size=len(blob.data))
@@ -140,7 +137,7 @@ class Call:
     # The steps.
 
     async def _attempt(self, nursery: trio.Nursery) -> None:
-        """Agree on a group and sum with it, until there is a mean or the agreement gives up."""
+        """Agree on a group, and sum with it once. This sets `self.mean` if the sum succeeds."""
         callers = self.callers
         # Without masks, the public key is used only to name the transfers.
         secret = X25519PrivateKey.generate()
@@ -181,7 +178,7 @@ class Call:
     def _on_failed_sum(self, mask: MaskForGroup) -> None:
         """Report why the sum of a group has failed, before `run` tries again.
 
-        A masked sum is not repeated, so raise AverageFailed, unless another member has the mean.
+        For a masked sum, raise AverageFailed instead, unless another member has the mean.
         """
         callers = self.callers
         given_up = callers.given_up
@@ -216,8 +213,8 @@ class Call:
             command = means.ReduceShares(dtype_counts, group, is_masked, own_index)
             return await self._compute(mask, command, own_values, *shares)
 
-        # Exchange the shares, add them up to this peer's slice, and exchange the slices. `shares`
-        # is cut into equal pieces: the i-th member of the group gets piece i from all members.
+        # `all_reduce` cuts `shares` into one equal share for each member. The values are followed
+        # by zeros, which fill the last share.
         shares = memoryview(own_values)[: len(group) * self._slice_bytes(len(group))]
         own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
         if own_slice is None:
@@ -238,7 +235,9 @@ class Call:
         return [memoryview(data)[:count] for data, count in zip(slices, used_sizes, strict=True)]
 
     async def _fetch_mean(self) -> None:
-        """Fetch the mean from a member that has completed a sum in which this peer took part.
+        """Fetch the mean from a member that has completed a sum in which this peer took part. If
+        the transfer fails, `self.mean` stays None.
+
         Raises AverageFailed if the mean was made without this peer.
         """
         callers = self.callers
@@ -269,7 +268,6 @@ class Call:
         self._keep_mean(mask, [mean])
 
     def _keep_mean(self, mask: MaskForGroup, parts: Sequence[Payload]) -> None:
-        """Store the mean of the group `mask` as this call's result."""
         weights = {peer: ready.weight for peer, ready in mask.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
         self.last_number = self._number
@@ -281,7 +279,7 @@ class Call:
         return self.callers.others() & self.mean.weights.keys()
 
     async def _wait(self, is_done: Callable[[], bool]) -> bool:
-        """Wait for other members. Returns False if the agreement has given up."""
+        """Wait until `is_done`, and return True; or return False if the agreement gives up."""
         await self.callers.until(lambda: self.callers.given_up or is_done())
         return self.callers.given_up is None
 

@@ -9,13 +9,17 @@ kinds of notes. `GroupTerms` says which members the sender hears from and approv
 member's `standing`) says how far the sender is; it has `ready`, with a new public key for masking,
 once the sender's values wait for a group. When all members of a group are ready and propose that
 same group, the agreement has the effect `MaskForGroup`, which means "sum with this group", even
-without masks. The effect `GiveUp` ends an attempt. The event `TakesPart` says whether the others
-are to wait for this peer.
+without masks. The effect `GiveUp` ends an attempt.
+
+The event `TakesPart(True)` begins the agreement, and `TakesPart(False)` tells the others not to
+wait for this peer. `Offered` says that this peer's values are ready, and has nothing to do with the
+offers below. `Linked` makes the agreement send its notes to a member again.
 
 There is a shortcut. A call that expects only the kept group sends one note to each member: its
-offer (`AverageAgain`). A member that has the offers of all begins the sum. Anything else withdraws
-the offer and begins the agreement: another caller, a changed link, or the end of the *grace
-period*, for which a call waits for further callers.
+offer (`AverageAgain`). A member that has the offers of the whole group begins the sum. It withdraws
+its offer and begins the agreement if a member outside of the group calls, if a link changes, or if
+the *grace period* ends. That is the time for which a call waits for further callers once it has
+`min_peers`.
 
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;
@@ -78,13 +82,13 @@ class Callers:
     def __init__(
         self, partners: Partners, request: Request, layout: Layout, used: UsedKey, *, after: int
     ) -> None:
-        """`after` is the number of means that the key has had before this mean."""
+        """`after` is the number of the key's earlier means, by which notes identify this mean."""
         self._partners = partners
         self._request = request
         self._used = used  # what this peer remembers about the key from earlier calls
         self._me = partners.overlay.my_id
         self._key_digest = digest(request.key)  # notes carry this digest in place of the key
-        self._after = after  # notes identify a mean by the number of means before it
+        self._after = after
         # The members of the previous mean; None if this peer was not in it.
         self._last_group = used.group if after == used.number else None
         # The agreement's name for this mean, and a random number that identifies this call in it.
@@ -106,7 +110,7 @@ class Callers:
         self.last_numbers: dict[str, int] = {}
         # For each member that calls for another mean: the number of that mean.
         self.other_numbers: dict[str, int] = {}
-        self.sent_notes = Counter[str]()  # how many notes were sent to each member
+        self.sent_notes = Counter[str]()  # by member
         # The kept group while this call may still sum with it; otherwise ().
         self.kept_group: tuple[str, ...] = ()
         self._offer: AverageAgain | None = None  # this peer's open offer to the kept group
@@ -131,9 +135,6 @@ class Callers:
         self._deadline = deadline
         self._is_open = True
         self._linked = self._reachable()
-        # The shortcut needs a kept group that is large enough, whose members are all linked and
-        # have a release that knows the shortcut. And no member outside of that group may have
-        # called.
         group = self._last_group or frozenset()
         others = group - {self._me}
         can_offer = others <= self._linked and all(map(self._partners.keeps_groups, others))
@@ -141,7 +142,7 @@ class Callers:
         has_newcomers = bool((self._used.callers & self._linked) - group)
         if len(group) >= self._request.min_peers and can_offer and not has_newcomers:
             self.kept_group = tuple(sorted(group))
-        else:  # begin the agreement
+        else:
             self.handle(events.TakesPart(True))
 
     async def agree(self, ready: Ready) -> events.MaskForGroup | None:
@@ -156,18 +157,19 @@ class Callers:
         if not self._has_gathered:
             await self._gather()
             self._has_gathered = True
-        # Without the shortcut, give the values to the agreement and wait for its decision. After a
-        # failed shortcut, return None: its public key must not be offered again, because members
-        # may have masked with it.
+        # After a failed shortcut, `ready` must not go to the agreement: members may already have
+        # masked with its public key. So return None, and the next attempt makes a new key.
         if not tries_shortcut and not self.is_over:
-            self.handle(events.Offered(Joint(), ready))  # says that the values are ready
+            self.handle(events.Offered(Joint(), ready))
             await self.until(lambda: self.mask or self.given_up or self.is_over)
         if self.mask is None:
             self.handle(events.Holds(Joint()))  # tells the agreement that no values are ready
         return self.mask
 
     async def _gather(self) -> None:
-        """Wait until the group is chosen or can be chosen, or the mean is over."""
+        """Wait for the other callers, before the first attempt. The wait ends early if the shortcut
+        succeeds, or if the mean is over. Raises AverageFailed if a caller has another layout.
+        """
         request = self._request
 
         def has_ended() -> bool:
@@ -251,7 +253,6 @@ class Callers:
                 self._give_up_shortcut()
                 return
         offers = self._offers()
-        # Wait until exactly the other members of the kept group have made their offers.
         if {self._me, *offers} != set(group):
             return
         # All offers are here. Translate each into the two notes that its sender would have sent in
@@ -272,7 +273,6 @@ class Callers:
         self._uninformed = set(offers)
 
     def _give_up_shortcut(self) -> None:
-        """Give the kept group up for this call, and begin the agreement."""
         if self.kept_group:
             self._offer = None
             self.kept_group = ()
@@ -400,7 +400,8 @@ class Callers:
                 case events.Send(note, None) if self._is_open:
                     for peer in self._linked:
                         self._unsent.setdefault(peer, {})[type(note)] = note
-                # A repeat for one member. Reinsert it, so that the terms are sent first.
+                # A note that is sent again to one member. The agreement repeats its terms before
+                # its state. Removing the old entry first keeps that order in the dict.
                 case events.Send(note, str(peer)):
                     self._unsent.setdefault(peer, {}).pop(type(note), None)
                     self._unsent[peer][type(note)] = note
@@ -435,7 +436,6 @@ class Callers:
         """Take a member's note with this call's key."""
         if peer not in self._linked or peer not in self._partners.overlay.links:
             return
-        # The member says that this call's mean has been computed already.
         if isinstance(note, AverageOver):
             if note.number > self._after:
                 self.last_numbers[peer] = note.number
@@ -443,7 +443,7 @@ class Callers:
         elif note.number != self._after:
             self.other_numbers[peer] = note.number + 1
             if peer in self._used.callers and peer not in self.kept_group:
-                self._give_up_shortcut()  # that member will call again
+                self._give_up_shortcut()  # it will call again, and then may join the group
         # The member tries the shortcut. `UsedKey` has already stored its offer.
         elif isinstance(note, AverageAgain):
             self._on_offer(peer)
@@ -454,14 +454,11 @@ class Callers:
         self.wake()
 
     def _on_offer(self, peer: str) -> None:
-        """Handle a member's offer: compare it with this peer's open offer, or else answer with the
-        notes of the full agreement.
-        """
         if self._offer is not None and peer in self.kept_group:
             self._compare_offers()
         else:  # this peer's notes make the member withdraw its offer
             self._give_up_shortcut()
-            self.handle(events.Linked(peer))  # the agreement answers this by sending its notes
+            self.handle(events.Linked(peer))
 
     def _on_step(self, peer: str, note: AverageStep | AverageDiffers) -> None:
         """Handle a member's note of the full agreement (`AverageStep`), or its description of a
@@ -479,7 +476,6 @@ class Callers:
             if note.is_calling:
                 self._send_description(peer)
             return
-        # The layouts are equal. Approve the member, and pass its note to the agreement.
         self._differences.pop(peer, None)
         new_events: list[events.Event] = []
         if peer not in self._approved.members:
@@ -487,7 +483,8 @@ class Callers:
             new_events.append(events.Approved(self._approved))
         if note.is_calling and self._partners.keeps_groups(peer):
             self._admitted_by[peer] = note.peers
-        # That member may have withdrawn its offer, so it needs this peer's notes.
+        # This peer began its sum by the shortcut, but that member runs the agreement. So it needs
+        # the notes that this peer has skipped.
         if note.is_calling and peer in self._uninformed:
             self._uninformed.remove(peer)
             new_events.append(events.Linked(peer))
@@ -495,9 +492,7 @@ class Callers:
         self.handle(*new_events, events.Received(peer, note.note))
 
     def _send_notes(self) -> None:
-        """Send the waiting notes. Only the newest note of each kind is sent, because it replaces
-        the earlier notes.
-        """
+        """Send the waiting notes. Those for members without a link are dropped."""
         step = partial(AverageStep, self._key_digest, self._after, self._layout_digest)
         for peer in sorted(self._unsent.keys() & self._linked):
             for kind, note in self._unsent[peer].items():

@@ -19,7 +19,7 @@ Description = tuple[tuple[str, str], ...]
 
 
 def describe(request: Request, layout: Layout) -> Description:
-    """Describe all that must be equal for the callers of one mean."""
+    """List the masking, the number of tensors, and each tensor's dtype and shape."""
     masking = "off"
     if request.is_masked:
         masking = "for the members " + ", ".join(map(short, sorted(request.peers or ())))

@@ -38,7 +38,7 @@ class _Kept:
     file: Blob  # The mean as a safetensors file. The blob's `version` is the mean's number.
     # The members that may fetch the mean; None means all members.
     audience: frozenset[str] | None
-    # Whether the call used secure aggregation, and whether it named its members with `peers`.
+    # These two describe the call, for `Policy.check_sending`.
     is_masked: bool
     is_named: bool
 

@@ -45,8 +45,8 @@ Weights = Annotated[
 
 
 class LastMean:
-    """One attempt to fetch the last mean of a key. `number` is the number of the last mean that
-    this peer knows of.
+    """One fetch of a key's last mean. `number` is that of the last mean that this peer knows of; it
+    rises with the answers.
     """
 
     def __init__(
@@ -97,7 +97,6 @@ class LastMean:
                 except FetchFailed as error:
                     self._failures[peer] = printable(str(error)[:200])
             raise self._not_kept()
-        # This line is reached only if the time has run out.
         raise self._timed_out()
 
     def on_answer(self, peer: str, answer: AverageAnswer) -> None:
@@ -122,8 +121,10 @@ class LastMean:
                 await self._changed.park()
 
     async def _ask(self) -> None:
-        """Ask all members, and wait for their answers. Once any mean is known, the wait ends at the
-        latest `_patience_s` after its start.
+        """Ask the members that could know of a mean, and wait for their answers.
+
+        While no mean is known, all must answer, because any of them could know one. Once a mean is
+        known, the wait ends at the latest `_patience_s` after its start.
         """
         self._question = secrets.randbits(53)
         self._asked = set()
@@ -131,7 +132,6 @@ class LastMean:
         enough_at = trio.current_time() + self._patience_s
         with trio.CancelScope() as scope:
             while unanswered := self._not_answered():
-                # Ask each member once, as soon as there is a link to it.
                 linked = unanswered & self._partners.overlay.links.keys()
                 for peer in sorted(linked - self._asked):
                     self._asked.add(peer)
@@ -150,17 +150,15 @@ class LastMean:
         possible = {*partners.users(), *overlay.links}
         if not overlay.links:
             possible = {entry.peer_id for entry in overlay.members.live()}
-        # Neighbours of an older release are not asked.
         older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
         return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
 
     def _highest_number(self) -> int:
-        """Return the number of the latest mean that anybody has named; 0 if there is none."""
         return max([self.number, *(answer.number for answer in self._answers.values())])
 
     def _keepers(self) -> list[str]:
         """Return the members that offer the last mean, in a random order to share the load."""
-        # `answer.kept` is the number of the mean that the member keeps, and 0 if it keeps none.
+        # `answer.kept` is 0 if the member keeps no mean, so the number must be at least 1.
         number = max(1, self.number)
         keepers = [peer for peer, answer in self._answers.items() if answer.kept >= number]
         return sorted(keepers, key=lambda peer: digest((self._question, peer)))
@@ -170,7 +168,7 @@ class LastMean:
     async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
         """Fetch the mean from a member. Raises FetchFailed, and AverageFailed if it is too
         large."""
-        sizes = []  # the size that the member has offered, if it came that far
+        sizes = []  # empty until the member has offered its mean
 
         def check(offer: Offer) -> None:
             sizes.append(offer.size_bytes)
@@ -184,8 +182,9 @@ class LastMean:
         try:
             offer, file = await overlay.fetch(peer, f"{SCOPE}#{self._key}", KEPT, 0, check=check)
         except FetchFailed:
-            # A mean that is too large ends the whole attempt, because every keeper has the same.
-            self._policy.check_size(max(sizes, default=0))  # raises AverageFailed in that case
+            # If the mean is too large, `check_size` raises AverageFailed. No other keeper is asked
+            # then, because all have the same mean.
+            self._policy.check_size(max(sizes, default=0))
             raise
         # The owner may have blocked the member during the download.
         if not self._partners.admitted([peer], self._lookup.peers):
@@ -193,7 +192,7 @@ class LastMean:
         try:
             return await self._parse_mean(file, offer.version)
         except AverageFailed as error:
-            # The check itself has failed at this peer, which is not the member's fault.
+            # "failed" means that this peer's own process for the arithmetic has failed.
             if error.why == "failed":
                 raise
             raise FetchFailed("it has sent an invalid mean") from None
@@ -246,7 +245,6 @@ class LastMean:
         return AverageFailed("not_kept", text, remedy, self._not_answered())
 
     def _timed_out(self) -> AverageFailed:
-        """Return the error for a timeout. It names the members that were waited for."""
         peers = {self._source} if self._source else self._not_answered()
         what = "the data" if self._source else "the answer"
         text = (

@@ -25,8 +25,8 @@ Size = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A tensor, as a header describes it. `data_offsets` are its first byte and its end within the
-    values.
+    """A tensor, as a header describes it. `data_offsets` is the range (start, end) of its bytes,
+    counted from the end of the header.
     """
 
     dtype: str

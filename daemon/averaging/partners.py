@@ -3,8 +3,8 @@
 A peer normally has links to only a few members, but a mean needs a link between any two of its
 members. So each user announces itself in a notice, and all users keep links to each other.
 
-The notice does not say which mean the peer wants, so it need not change with each call. It is
-withdrawn after LINKED_S without a call, unless the peer still has a kept mean.
+The notice does not say which mean the peer wants, so it need not change with each call. A peer that
+keeps a mean stays a user.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from overlay.topology.mixing_graph import Choice
 # How long a peer stays a user after its last call. A caller that is late for a mean learns so over
 # a link, and only users and regular neighbours have one.
 LINKED_S = 3600.0
-# Four groups of the largest size. Each further user would cost all other users a link.
+# Enough for four means with the most members. Each further user would cost all other users a link.
 MAX_USERS = 64
 # How long a new link is waited for. A notice and a dial, even through a relay, usually take less. A
 # member that takes longer cannot be reached, and must not delay every call.
@@ -97,7 +97,7 @@ class Partners:
             link.data_wanted.set()
 
     def send(self, peer: str, note: AverageNote) -> None:
-        """Send a note to a member. It contains no values of a tensor, so it bypasses the
-        checks that a job applies to its messages.
+        """Send a note to a member. It has no values of a tensor, so it need not pass a job's checks
+        of what may leave the peer.
         """
         self.overlay.send_note(peer, NOTES.encode(note, self.overlay.version_of(peer)))

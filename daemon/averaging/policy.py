@@ -1,7 +1,6 @@
 """Checks whether the owner's settings allow a call of `average`.
 
-A call is *named* if it lists the members that may be in the mean (`peers=`). A peer with a closed
-study allows only named calls, because otherwise any member of the network could join the mean.
+A call is *named* if it lists the members that may be in the mean (`peers=`).
 """
 
 from __future__ import annotations
@@ -38,7 +37,9 @@ class Policy:
         self.check_members(is_named=is_named)
 
     def check_members(self, *, is_named: bool) -> None:
-        """Check that a call names its members, if this peer has a closed study."""
+        """Check that a call is named if this peer has a closed study. Otherwise any member of the
+        network could join the mean.
+        """
         if self.closed_studies and not is_named:
             study = self.closed_studies[0]
             text = f"this daemon has the closed study {study!r}, and any member could call too"

@@ -1,8 +1,7 @@
 """What a peer remembers about a key between two calls.
 
-A call waits only for the kept group, and for the members that have called since. If no other member
-has called, the members skip the usual agreement on a group: each only sends an offer. `callers`
-runs both the agreement and this shortcut.
+`callers` uses it to know for whom a call waits, and whether the members can skip the agreement on a
+group by sending offers.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from daemon.job.state.sum_notes import SumState
 
 @dataclass(slots=True)
 class UsedKey:
-    """What this peer remembers about one key."""
+    """The last mean of one key, and the members that have called since."""
 
     number: int = 0  # the number of the last mean that this peer knows of
     # The members that this peer's last call admitted; None for all.
