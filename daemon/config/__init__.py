@@ -2,5 +2,5 @@
 
 Start reading at `settings`, and then at `loading`. Settings have three *sources*: gossipd.toml, the
 environment and the flags. Each source gives a TOML table: a dict of sections. The setting
-`data.source` names the training data.
+`data.source` has nothing to do with these: it names the training data.
 """

@@ -32,7 +32,7 @@ def check_source_alone(config: Config, source: str) -> list[Problem]:
     in the messages.
     """
     problems = []
-    # The network: the form of each address and ticket, and the limits of two settings.
+    # The network.
     addresses = [("overlay.advertise", a) for a in config.overlay.advertise]
     addresses += [("overlay.join", a) for a in config.overlay.join if not is_ticket(a)]
     if config.overlay.listen:
@@ -88,8 +88,8 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
         if isinstance(matching, dict) and all(
             part in ALL_KEYS and isinstance(table, dict) for part, table in matching.items()
         ):
-            # Check it like the same tables of [data], and report each problem under the matching's
-            # key.
+            # Check it like the same tables of [data]. A problem's key such as data.names then
+            # becomes data.matchings.JOB.names.
             for problem in check_own(DataSettings().own | matching, source):
                 problems.append(replace(problem, key=key + problem.key.removeprefix("data")))
             problems += _check_texts(matching, key, source)
@@ -117,14 +117,12 @@ def check_merged(config: Config, source: str) -> list[Problem]:
     merged.
     """
     problems = _check_control(config.control, source)
-    # A peer that only dials others (`outbound_only`) cannot have these settings.
     for key in ("listen", "advertise", "insecure"):
         if config.overlay.outbound_only and getattr(config.overlay, key):
             hint = "leave it out, or start with --no-outbound-only"
             problems.append(Problem(source, f"overlay.{key}", "contradicts outbound_only", hint))
     if config.lie.accomplices and not config.lie.attack:
         problems.append(Problem(source, "lie.accomplices", "have no use without lie.attack"))
-    # Plain links and simulated attacks must stay on this machine.
     addresses = (a for a in config.overlay.join if not is_ticket(a))
     remote_addresses = [a for a in (*config.overlay.advertise, *addresses) if not _is_loopback(a)]
     if config.overlay.insecure:
@@ -147,8 +145,8 @@ def check_merged(config: Config, source: str) -> list[Problem]:
 
 
 def _check_plain(config: Config, remote_addresses: list[str], source: str) -> list[Problem]:
-    """Return a problem if plain links are combined with an address of another
-    machine, or with a ticket. `remote_addresses` are the configured ones that are not loopback.
+    """Return the problems of plain links. `remote_addresses` are those of `overlay.advertise` and
+    `overlay.join` that are not loopback.
     """
     hint = "leave overlay.insecure (--insecure) out: links are then encrypted"
     listen = config.overlay.listen
@@ -166,9 +164,6 @@ def _check_plain(config: Config, remote_addresses: list[str], source: str) -> li
 
 
 def _check_control(control: ControlSettings, source: str) -> list[Problem]:
-    """Return the problems of the control API's TCP port. If it is not on loopback, it needs TLS. If
-    it listens on all addresses, it also needs the host names that clients use.
-    """
     problems = []
     if bool(control.tls_certificate) != bool(control.tls_key):
         missing = "tls_certificate" if control.tls_key else "tls_key"
@@ -213,6 +208,5 @@ def check_allowed(reference: str) -> str:
 
 
 def _is_part(text: str) -> bool:
-    """Whether a text is a valid `data.part`: 'k' or 'k/n', with 1 ≤ k ≤ n."""
     match = re.fullmatch(r"(\d+)(?:/(\d+))?", text)
     return bool(match) and 1 <= int(match[1]) <= int(match[2] or match[1])  # type: ignore[index]

@@ -26,7 +26,8 @@ YES = ("true", "yes", "on", "1")
 NO = ("false", "no", "off", "0")
 # Matches the variables (as NAME=VALUE) that Kubernetes sets in a pod for each Service. For a
 # Service called "gossipd" or "gossipd-alice" they begin with GOSSIPD_, and must not be reported as
-# unknown settings. The value is matched too where a mistyped setting could have the same name
+# unknown settings. A name that ends with _PORT could also be a setting, such as
+# GOSSIPD_OVERLAY_MAP_PORT, so there the value must be a URL too
 # (https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables).
 OF_A_SERVICE = re.compile(
     r"\w+_SERVICE_(HOST|PORT|PORT_\w+)=.*"
@@ -62,7 +63,7 @@ def load_config(
     """Read the configuration from all its sources.
 
     If `file` is None, $GOSSIPD_CONFIG is read, or else the default file if that exists. The keys of
-    `flags` are dotted, as in 'overlay.listen'. Raises SchemaError with all problems of all sources.
+    `flags` are dotted, as in 'overlay.listen'. Raises SchemaError.
     """
     problems: list[Problem] = []
     named = named_file(file, environ)
@@ -76,9 +77,7 @@ def load_config(
 
 
 def named_file(file: Path | None, environ: Mapping[str, str]) -> Path | None:
-    """Return the configuration file that the user has named by a flag or by $GOSSIPD_CONFIG, or
-    None.
-    """
+    """Return the file that a flag (`file`) or else $GOSSIPD_CONFIG names, or None."""
     return file or (Path(environ["GOSSIPD_CONFIG"]) if "GOSSIPD_CONFIG" in environ else None)
 
 
@@ -174,7 +173,6 @@ def _from_text(text: str, type_name: str) -> Any:
         text = text[1:-1]
     if type_name == "str":
         return text
-    # The items of a list are separated by commas or spaces.
     if type_name.startswith("tuple"):
         return [item for item in re.split(r"[,\s]+", text) if item]
     if type_name == "bool":
@@ -214,7 +212,6 @@ def reloaded(old: Config, new: Config) -> tuple[Config, list[str]]:
         new_value = getattr(getattr(new, section_name), key)
         new_section = dataclasses.replace(getattr(updated, section_name), **{key: new_value})
         updated = dataclasses.replace(updated, **{section_name: new_section})
-    # Each remaining difference needs a restart.
     before = dataclasses.asdict(updated)
     after = dataclasses.asdict(new)
     return updated, [

@@ -28,6 +28,8 @@ def with_matching(file: Path, job: str, matching: Matching) -> str:
     intended.setdefault("data", {}).setdefault("matchings", {})[job] = matching
     try:
         document: Any = tomlkit.parse(text)
+        # Remove the job's old matching, or an empty table `matchings`, and append the new matching
+        # as sections.
         if job in document.get("data", {}).get("matchings", {}):
             del document["data"]["matchings"][job]
         elif document.get("data", {}).get("matchings") == {}:
@@ -45,7 +47,6 @@ def with_matching(file: Path, job: str, matching: Matching) -> str:
 
 
 def _sections(job: str, matching: Matching) -> str:
-    """Write a matching as TOML sections."""
     lines = [] if matching else [f"[data.matchings.{toml_value(job)}]"]
     for part, settings in matching.items():
         lines.append(f"[data.matchings.{toml_value(job)}.{part}]")

@@ -5,20 +5,18 @@ Two things are remembered: where the configuration file is, and the settings tha
 of a single start, such as addresses, tickets and commands, are not stored. They may be wrong after
 a restore from a backup, and may contain secrets.
 
-In the helper functions, `written` are the settings in the configuration file, and `kept` are the
-remembered settings that still apply.
-
 Rules kept here:
 - a flag, an environment variable or a file that is named at this start overrides what is
   remembered;
 - if no file is named, the last start's file is read again. A setting that has changed in it since
   the last start overrides what is remembered;
 - if that file is gone, as after a restore on another machine, its site settings still apply;
-- the limits on the use of the data are remembered with the data. Permissions are not;
+- settings that restrict the use of the data (`LIMITS`) are remembered, and settings that permit
+  more are not;
 - paths of data are stored as absolute paths, so the working directory does not matter;
-- an upload is remembered like a flag. Its settings (`OF_UPLOAD`) replace those of the file, and are
-  dropped when the user names other data. The data that the upload has replaced do not count as
-  other data, so the same command as before keeps the upload.
+- an upload is remembered like a flag. Its settings (`OF_UPLOAD`) replace those of the file, until
+  the user names new data. For example, the user starts with `--data a.csv`, and then chooses b.csv
+  on the page. The same command then keeps b.csv, whereas `--data c.csv` replaces it.
 """
 
 from __future__ import annotations
@@ -59,8 +57,8 @@ SITE = (
 )
 # The keys of [data] that belong to an upload.
 OF_UPLOAD = ("source", "matchings", *DataSettings().own)
-# Further settings. Each is remembered only if its value is stricter than the default, which its
-# function tests.
+# Each of these settings is remembered only if its function is true, which means that the value is
+# stricter than the default.
 LIMITS: dict[str, Callable[[Any], bool]] = {
     "overlay.outbound_only": lambda value: value is True,
     "learner.approve": lambda value: value == "always",
@@ -82,7 +80,7 @@ class Memory:
     # The settings that did not come from the configuration file, or that override it.
     given: Settings = field(default_factory=dict)
     file: str = ""  # the path of the configuration file, or '' if there was none
-    in_file: Settings = field(default_factory=dict)  # its relevant settings, as written there
+    in_file: Settings = field(default_factory=dict)  # the file's settings of SITE and LIMITS
     folder: str = ""  # the working directory to which the file's paths of data are relative
     replaced: str = ""  # the data source that was given before an upload replaced it, or ''
 
@@ -115,8 +113,7 @@ def recall(
     data_dir = _data_dir(_dotted(config_file.table) | given_now)
     last = Memory() if forget else _read(data_dir / FILE, warnings)
 
-    # Step 2: if no file is named, use the last start's file. If that is gone, its site settings
-    # still apply.
+    # Step 2: if no file is named, use the last start's file.
     remembered = dict(last.given)
     if not named and last.file:
         config_file = _file_of_last_start(last, default=config_file)
@@ -128,8 +125,8 @@ def recall(
     is_same_file = not named and str(config_file.path.absolute()) == last.file
     changed = _changed_keys(file_settings, last.in_file if is_same_file else {})
     if _keeps_upload(last, given_now, file_settings):
-        # The upload stays. So the file's [data] settings override it only if the user has really
-        # edited them since the last start.
+        # In a named file, all settings count as changed, which would replace the upload. So count
+        # those of [data] only if the user has really edited them since the last start.
         edited = _changed_keys(file_settings, last.in_file)
         changed = {key for key in changed if key in edited or not key.startswith("data.")}
         # The command still names the data that the upload has replaced. Ignore them.
@@ -148,8 +145,7 @@ def recall(
     folder = _anchor_folder(file_settings, changed, last.folder if is_same_file else "")
     _anchor_paths(config_file.table, file_settings, folder)
 
-    # Step 5: build the configuration. Each layer has a name for error messages, and overrides the
-    # layers before it.
+    # Step 5: build the configuration.
     layers = [
         (str(config_file.path), config_file.table),
         (f"{data_dir / FILE} (see {FORGET})", _remembered_table(remembered, config_file, data_dir)),
@@ -202,9 +198,7 @@ def _file_of_last_start(last: Memory, *, default: _ConfigFile) -> _ConfigFile:
 
 
 def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
-    """If the last start's file is gone, return the site settings that it had. Otherwise return
-    none.
-    """
+    """Return the site settings of the last start's file if it is gone, and otherwise {}."""
     if os.path.exists(last.file):
         return {}
     # Do not warn if it was the default file, and had no setting that is remembered.
@@ -214,12 +208,10 @@ def _settings_of_lost_file(last: Memory, warnings: list[str]) -> Settings:
 
 
 def _changed_keys(settings: Settings, before: Settings) -> set[str]:
-    """Return the keys of `settings` that are new or have another value than in `before`."""
     return {key for key, value in settings.items() if before.get(key) != value}
 
 
 def _drop_upload_keys(table: dict[str, Any]) -> None:
-    """Remove the keys that belong to an upload from the [data] section of `table`."""
     for key in OF_UPLOAD:
         table.get("data", {}).pop(key, None)
 
@@ -252,7 +244,6 @@ def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
 
 
 def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
-    """List the settings that this start takes from the last one, as lines for the user."""
     recalled = []
     if file.is_recalled:
         recalled.append(f"the settings in {file.path}")
@@ -264,12 +255,11 @@ def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
 
 def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
     """Whether the last start's upload stays in use: its file still exists, and the user names no
-    new data. `now` has the settings from this start's flags and variables.
+    new data. `given_now` has the settings from this start's flags and variables.
     """
     source = str(last.given.get(SOURCE))
     if not upload_with(source) or missing_path(source):
         return False
-    # Naming the data that the upload has replaced is only the same command as before.
     named = _absolute(now, _working_directory()).get(SOURCE)
     is_new_in_command = named not in (None, last.replaced)
     is_new_in_file = written.get(SOURCE) not in (None, last.in_file.get(SOURCE))
@@ -279,10 +269,10 @@ def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
 def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[str]) -> None:
     """Make sure that the settings of an upload and those of other data are not mixed.
 
-    If the upload stays, its settings are removed from the file's [data] section (`in_file`). If it
-    is replaced, they are removed from the remembered settings (`kept`).
+    If the upload stays, its settings are removed from the file's [data] section (`data_section`).
+    If it is replaced, they are removed from `remembered`.
     """
-    # `recall` has already removed SOURCE from `kept` if other data replace the upload.
+    # `recall` has already removed SOURCE from `remembered` if other data replace the upload.
     is_replaced = SOURCE not in kept
     if is_replaced:
         warnings.append("the data that are named now replace those that were chosen on the page")
@@ -327,8 +317,7 @@ def _write(path: Path, memory: Memory) -> None:
 
 
 def _read(path: Path, warnings: list[str]) -> Memory:
-    """Read the stored memory. Return an empty one, and add a warning, if the file cannot be
-    used."""
+    """Return the stored memory, or an empty one. A file that cannot be used adds a warning."""
     try:
         stored = json.loads(path.read_bytes())
         if isinstance(stored, dict) and stored.get("version") != VERSION:
@@ -369,7 +358,6 @@ def _dotted(table: Mapping[str, Any]) -> Settings:
 
 
 def _site_settings(settings: Settings) -> Settings:
-    """Select the settings that are remembered: those of SITE, and the LIMITS that are strict."""
     return {
         key: value
         for key, value in settings.items()
@@ -394,7 +382,7 @@ def _working_directory() -> str:
 def _anchor_folder(written: Settings, changed: set[str], last: str) -> str:
     """Return the folder to which the configuration file's paths are relative.
 
-    That is the `last` start's folder, unless the file now names other data and these can be found
+    That is the last start's folder, unless the file now names other data and these can be found
     from the working directory.
     """
     source = written.get(SOURCE)

@@ -376,7 +376,7 @@ class Config:
 
     @property
     def control_socket(self) -> Path:
-        """The control API's Unix socket."""
+        """`control.socket`, or else control.sock in the data directory."""
         return Path(self.control.socket or self.data_dir / "control.sock").expanduser().absolute()
 
     @property
