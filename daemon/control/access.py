@@ -84,9 +84,7 @@ class Tokens:
     named: NamedTokens | None = None
 
     def caller(self, authorization: bytes) -> Caller | None:
-        """Return the caller for the value of an Authorization header, or None if it has no valid
-        token.
-        """
+        """Return the caller for an Authorization header's value; None without a valid token."""
         scheme, _, sent = authorization.partition(b" ")
         is_admin = hmac.compare_digest(sent, self.admin.encode())
         is_reader = hmac.compare_digest(sent, self.read_only.encode())
@@ -94,7 +92,8 @@ class Tokens:
             return None
         if is_admin or is_reader:
             return Caller(Right.ADMIN if is_admin else Right.READ_ONLY, "the shared token")
-        # If the file of named tokens is unreadable, `token.list` reports that.
+        # If the file of named tokens is unreadable, they are all refused. `token.list` shows the
+        # error.
         with contextlib.suppress(OSError):
             if named_token := self.named and self.named.find(sent):
                 right = Right.READ_ONLY if named_token.read_only else Right.ADMIN

@@ -2,8 +2,8 @@
 
 The paths are: POST /rpc and websocket /rpc (JSON-RPC), GET /metrics, GET /healthz, GET and POST
 /average and /average/shared (a client's tensors, to be averaged with those of other peers), and the
-paths of `control.transfers` (model files). /rpc is about the job that this peer trains, and
-/rpc/NAME is about the job with that name.
+paths of `control.transfers` (model files). /rpc is about the default job, and /rpc/NAME is about
+the job with that name.
 
 Rules kept here:
 - access is decided by the request's headers alone;
@@ -45,9 +45,7 @@ class Service(Protocol):
     """
 
     async def methods(self, job: str) -> Mapping[str, Method]:
-        """Return the JSON-RPC methods for a job; '' is the job that this peer trains. Raises
-        RpcError.
-        """
+        """Return the JSON-RPC methods for a job; '' is the default job. Raises RpcError."""
 
     async def events_of(self, job: str) -> EventLog:
         """Return the event log of a job. Raises RpcError."""
@@ -90,7 +88,7 @@ class ControlApp:
         self._websocket_count = 0  # of this listener alone, for MAX_WEBSOCKETS
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
-        # The clock is the connection's deadline. It is stopped while an admitted request is served.
+        # The clock closes the connection unless a request is admitted in time (`listener`).
         clock: Clock = scope["state"]["clock"]
         if not scope["http_version"].startswith("1."):
             # Refuse HTTP/2: its parallel requests on one connection would avoid the limits.
@@ -171,10 +169,11 @@ class ControlApp:
     async def _while_admitted(
         self, application: Application, scope: dict[str, Any], receive: Receive, send: Send
     ) -> None:
-        """Run an `application` that may wait for long, and check the caller's token every CHECK_S.
+        """Run an `application` that may wait for long. Raises NotAdmitted if the caller's token is
+        revoked before the answer begins.
 
-        The check runs inside `receive`, which the application calls to notice that its client
-        disconnects. Raises NotAdmitted if the token is revoked before the answer begins.
+        While the application waits, it calls `receive` to notice a disconnect. So it gets a
+        `receive` that also checks the token, every CHECK_S.
         """
         is_answering = False
 
@@ -210,7 +209,6 @@ class ControlApp:
             self._websocket_count -= 1
 
     async def _methods(self, job: str) -> Mapping[str, Method]:
-        """Return the methods for a job. Raises NotAdmitted if there is no such job."""
         try:
             return await self._service.methods(job)
         except RpcError as error:

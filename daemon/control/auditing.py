@@ -5,10 +5,12 @@ that is not read-only, and the read-only methods that return results of a traini
 declares what is recorded about it (`jsonrpc.Audit`).
 
 Rules kept here:
-- the entry is written before the call. If the call fails, a second entry says so;
+- a call that changes something is recorded before it runs. If the call fails, a second entry says
+  so;
 - a call that cannot be recorded is refused, unless it stops something or frees disk space;
-- a read-only call is recorded before its reply is sent, if the reply has results. If that entry
-  cannot be written, the caller still gets the results, and the daemon's log says so;
+- a read-only call is recorded after it has run, because only its reply shows whether it has
+  results. The entry is written before that reply is sent. If that entry cannot be written, the
+  caller still gets the results, and the daemon's log says so;
 - only the parameters that a method's rule names are recorded. So a new parameter cannot put
   training data or secrets into the log by accident;
 - entries are written in a thread, one at a time, because the event loop must not wait for the disk.
@@ -49,11 +51,11 @@ POLICY = (
     *("overlay.outbound_only", "overlay.listen"),
     *("privacy.require", "privacy.epsilon", "privacy.secure_aggregation", "data.source"),
 )
-# A recorded text is cut to MAX_CHARACTERS, and a recorded list to MAX_ITEMS.
+# The limits for a recorded text and a recorded list.
 MAX_CHARACTERS = 200
 MAX_ITEMS = 64
-# Within this time, equal calls of a method with `Audit.is_repeated` share one entry. The page polls
-# results, so reading is limited too: one entry in this time for each caller, method and run.
+# Within this time, equal calls of a method with `Audit.is_repeated` share one entry. So do a
+# caller's read-only calls of one method and run, because the page polls its results.
 REPEATS_S = 3600.0
 # The pause after the entry of a read-only call could not be written. Without it, a polling page
 # would flood the daemon's log with errors.
@@ -86,8 +88,6 @@ class Auditor:
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # the call may be about an earlier run than the current one
             job_and_run = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
-            # A read-only call is recorded afterwards, because only its reply shows whether it has
-            # results. Any other call is recorded before it runs.
             if has_results is not None:
                 reply = await method.handler(**arguments)
                 if has_results(reply):
@@ -136,6 +136,7 @@ class Auditor:
         reading = (WHO.get(), action, job)
         if reading in self._read_until:
             return
+        # This short pause stays if the entry cannot be written.
         self._read_until[reading] = now + RETRY_S
         # Shielded, because the caller's next calls rely on this entry.
         with trio.CancelScope(shield=True):

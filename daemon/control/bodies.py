@@ -56,9 +56,7 @@ class Upload:
         return piece
 
     async def read_into(self, memory: memoryview) -> None:
-        """Fill `memory` with the next bytes. Raises NotAdmitted if the body is too short
-        for that.
-        """
+        """Fill `memory` with the next bytes. Raises NotAdmitted if the body is too short."""
         while memory:
             data = await self._take(len(memory))
             if not data:

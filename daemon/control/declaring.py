@@ -1,16 +1,15 @@
 """The decorator `@method`, which declares a function as a method of the control API.
 
 Rules kept here:
-- a method is an async function with `@method` in a module of `daemon.api` or of
-  `gossipd_study.api`. The decorator's arguments are all the rules for that method, and there is no
-  separate list of methods;
+- a method is an async function in a module of `daemon.api` or of `gossipd_study.api`. The
+  decorator's arguments are all the rules for that method, and there is no separate list of methods;
 - the daemon fills a method's positional-only parameters (its *subjects*): the `Node`, the
   `LocalJob` that the client means, or both. The client gives the other parameters, and each of
   these is `Annotated` with its meaning;
 - a method's result has a type of `gossipd.api`, which explains the keys;
 - the first line of a method's docstring is its summary;
-- errors are RpcErrors with the kinds of `control.errors`; the codes keep their meaning;
-- a method need not catch StoreFailed, because `control.jsonrpc` reports it to the client;
+- a method raises RpcError (`control.errors`). It need not catch StoreFailed, because
+  `control.jsonrpc` reports it to the client;
 - no method returns a secret, unless that secret is made for one use.
 """
 
@@ -70,7 +69,7 @@ def method(
 
 @functools.cache
 def subjects_of(handler: Handler) -> tuple[type, ...]:
-    """Return the types of a method's positional-only parameters: `Node`, `LocalJob`, or both."""
+    """Return the types of a method's subjects, in the order of its parameters."""
     parameters = inspect.signature(handler, eval_str=True).parameters.values()
     return tuple(
         parameter.annotation
@@ -80,8 +79,7 @@ def subjects_of(handler: Handler) -> tuple[type, ...]:
 
 
 def about(declared: Method, subjects: Mapping[type, object]) -> Method:
-    """Bind a method's positional-only parameters, so that it needs only the client's arguments.
-    `subjects` has their values by type."""
+    """Return the method with its subjects filled in. `subjects` has their values by type."""
     bound = (subjects[kind] for kind in subjects_of(declared.handler))
     handler = functools.partial(declared.handler, *bound)
     return replace(declared, handler=functools.update_wrapper(handler, declared.handler))

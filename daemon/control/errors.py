@@ -110,7 +110,5 @@ def job_invalid(message: Message | str, *problems: str) -> RpcError:
 
 
 def store_failed(error: StoreFailed) -> RpcError:
-    """Return the error for a failed write to the disk. Its kind is `disk_full` or
-    `store_failed`.
-    """
+    """Return the error for a failed write. Its kind is `disk_full` or `store_failed`."""
     return RpcError(Code.STORE_FAILED, str(error), kind=error.kind.replace(".", "_"))

@@ -151,7 +151,6 @@ async def answer(
     if _is_too_deep(request):
         return json.dumps(_too_deep())
     caller = _Caller(methods, connection, read_only, on_refused)
-    # A single request. Anything after this branch is a batch.
     if not isinstance(request, list):
         response = await _answer_one(request, caller)
         return "" if response is None else _to_json(response)
@@ -165,7 +164,7 @@ async def answer(
 
 @dataclass(frozen=True, slots=True)
 class _Caller:
-    """The caller's connection and permissions, and the methods."""
+    """The arguments of `answer` that all requests of a batch share."""
 
     methods: Mapping[str, Method]
     connection: Any
@@ -174,10 +173,7 @@ class _Caller:
 
 
 async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
-    """Call the method of one request, and return the response; None for a notification.
-
-    Every exception becomes an error response without a traceback.
-    """
+    """Call the method of one request, and return the response; None for a notification."""
     request_id = _id_of(item)
     try:
         method, arguments = _resolve_call(item, caller)
@@ -191,7 +187,8 @@ async def _answer_one(item: Any, caller: _Caller) -> dict[str, Any] | None:
         if error.code == Code.NOT_ALLOWED and caller.read_only:
             caller.on_refused()
         if error.code == Code.INVALID_REQUEST:
-            # Answer even without an id, because an invalid request may not be a notification.
+            # A request without an id is a notification, and gets no response. But an invalid
+            # request always gets one, because the client may have meant a call.
             return response
     # The installed gossipd has changed while this daemon runs. The error's text says so.
     except Upgraded as error:
@@ -298,8 +295,8 @@ def describe(hint: Any) -> str:
 
 
 def _class_of(hint: Any) -> Any:
-    """Return the class that a type's values have. For a TypedDict that is `dict`; the handlers
-    check its content themselves.
+    """Return the class of a type's values, such as `list` for `list[str]`. For a TypedDict that is
+    `dict`; the handlers check its content themselves.
     """
     return dict if typing.is_typeddict(hint) else typing.get_origin(hint) or hint
 
@@ -321,9 +318,7 @@ def _fits(value: Any, hint: Any) -> bool:
 
 
 def _is_too_deep(value: Any) -> bool:
-    """Whether a value is nested deeper than MAX_DEPTH. It goes level by level, to avoid
-    recursion.
-    """
+    """Whether a value is nested deeper than MAX_DEPTH. This uses no recursion."""
     level = [value]
     for _ in range(MAX_DEPTH + 1):
         level = [
@@ -338,7 +333,6 @@ def _is_too_deep(value: Any) -> bool:
 
 
 def _too_deep() -> dict[str, Any]:
-    """Return the error response for a request that is nested deeper than MAX_DEPTH."""
     message = f"a request can have at most {MAX_DEPTH} levels of nesting"
     return _error_response(None, RpcError(Code.INVALID_REQUEST, message))
 
@@ -358,7 +352,6 @@ def _to_json(response: Any) -> str:
 
 
 def _finite(value: Any) -> Any:
-    """Return `value` with None in place of each NaN and infinity, at any depth."""
     if isinstance(value, dict):
         return {key: _finite(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):
@@ -378,6 +371,5 @@ def _id_of(item: Any) -> Any:
 
 
 def _error_response(identity: Any, error: RpcError) -> dict[str, Any]:
-    """Build the response that reports `error` to the request with the id `identity`."""
     error_object = {"code": error.code, "message": str(error), "data": error.data}
     return {"jsonrpc": "2.0", "error": error_object, "id": identity}

@@ -110,9 +110,12 @@ async def serve(
 ) -> None:
     """Serve an ASGI application at `bind` ('host:port', or 'unix:PATH' also on Windows).
 
-    The address that was bound is reported through `task_status`. The application finds its
-    connection's Clock in scope["state"]["clock"]. If binding fails, this raises an OSError whose
-    filename is `bind`.
+    The address that was bound is reported through `task_status`. If binding fails, this raises an
+    OSError whose filename is `bind`. The application finds these in scope["state"]:
+    - "clock": its connection's Clock;
+    - "user": the client's name for the audit log;
+    - "large_reads": `_BoundedStream.large_reads`;
+    - "passed_memory": a function that returns the client's shared memory, or None.
     """
     config = hypercorn.Config()
     config.errorlog = log
@@ -166,7 +169,6 @@ class _Connections:
         self._has_warned = False
 
     async def handle_local(self, socket_stream: trio.SocketStream) -> None:
-        """Serve one connection to the control socket until it ends."""
         async with lingering(socket_stream):
             await self.handle(socket_stream)
 
@@ -205,7 +207,7 @@ class _Connections:
             self._has_warned = True
         finally:
             stream_set.discard(stream)
-            # This is safe, because all requests and their threads have ended.
+            # No thread uses the memory any more, because all requests have ended.
             if stream.memory is not None:
                 stream.memory.close()
             await trio.aclose_forcefully(stream)
@@ -239,9 +241,9 @@ def _is_unix(stream: trio.SocketStream) -> bool:
 def _reuse_large_blocks() -> None:
     """Allocate and free one large block, once, so that large reads become faster.
 
-    Hypercorn copies each piece several times. After glibc has freed a block of this size, it reuses
-    the memory of such copies instead of mapping new pages (see mallopt(3)). New pages took a fifth
-    of the CPU time.
+    Hypercorn copies each piece several times. For a large copy, glibc maps new pages, which took a
+    fifth of the CPU time. But once it has freed a larger block, it reuses memory for all smaller
+    ones (see mallopt(3)).
     """
     bytes(8 * LARGE_READ_BYTES)
 
@@ -295,7 +297,7 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
             return await self._stream.receive_some(LARGE_READ_BYTES)
         size = min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES)
         if not self._may_get_memory:
-            # The kernel closes descriptors that come later.
+            # Only the first read takes a descriptor. The kernel closes any that come later.
             return await self._stream.receive_some(size)
         self._may_get_memory = False
         try:

@@ -1,4 +1,4 @@
-"""Stores the named tokens, each of which can be revoked alone. The file has only their hashes."""
+"""Stores the named tokens. The file has only their hashes."""
 
 from __future__ import annotations
 

@@ -3,7 +3,8 @@
 Rules kept here:
 - an entry has counts, reasons and addresses, and nothing that the client has sent;
 - the first refusal is written at once. Later refusals are collected during a pause, and share one
-  entry. The pause doubles each time, so a stranger cannot fill the disk;
+  entry. The pause doubles each time, so a stranger cannot fill the disk. It becomes short again
+  after MAX_PAUSE_S without a refusal;
 - the remaining counts are written when the daemon stops. A crash loses the count since the last
   entry.
 """

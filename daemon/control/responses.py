@@ -69,9 +69,8 @@ async def refuse(scope: dict[str, Any], receive: Receive, send: Send, refusal: N
     await send({"type": f"{message_prefix}.start", "status": refusal.status, "headers": headers})
     await send({"type": f"{message_prefix}.body", "body": body, "more_body": True})
     if scope["type"] == "http" and not await _discard_body(receive):
-        # The client is still sending. End the connection now by cancelling it (`listener.Clock`).
-        # Otherwise Hypercorn would wait for the rest of the body, and the client would wait to send
-        # it.
+        # The client is still sending, so end the connection now. Otherwise Hypercorn would wait for
+        # the rest of the body, which nothing reads any more.
         scope["state"]["clock"].cut()
     await send({"type": f"{message_prefix}.body", "body": b""})
 

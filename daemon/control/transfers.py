@@ -50,8 +50,8 @@ RESULT = "result.json"  # the file in an archive that has the method's result
 # Temporary names end in .part, so that backups leave them out.
 FOLDER = "transfers"
 NAME = "transfer-{}.part"
-# Glob patterns for copies of temporary files. Code that a job brings along runs in a sandbox, and
-# can read and write only in its checkpoint folder. So transfers are copied through that folder.
+# Code that a job brings runs in a sandbox, and can use only its checkpoint folder. So temporary
+# files are copied into that folder. These glob patterns find such copies.
 COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/*/"))
 
 Methods = Mapping[str, Method]
@@ -209,7 +209,6 @@ def _parameters_of(query: dict[str, str]) -> dict[str, Any]:
 
 
 async def _call(methods: Methods, method: str, params: dict[str, Any]) -> Any:
-    """Call a JSON-RPC method, and return its result. Raises TransferFailed."""
     request = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
     response = json.loads(await answer(json.dumps(request), methods))
     if "error" in response:

@@ -79,9 +79,9 @@ class Connection:
         admit: Callable[[], object],
         answer: Callable[[str | bytes, Connection], Awaitable[str]],
     ) -> None:
-        """`receive` and `send` are those of ASGI. `admit` raises NotAdmitted once the token is
-        revoked. `answer` returns the response to a message, or '' if there is none. It raises
-        NotAdmitted like `admit`, and RpcError if the websocket's job no longer exists.
+        """`admit` raises NotAdmitted once the token is revoked. `answer` returns the response to a
+        message, or '' if there is none. It raises NotAdmitted like `admit`, and RpcError if the
+        websocket's job no longer exists.
         """
         self._events = events
         self._receive = receive
@@ -123,7 +123,7 @@ class Connection:
             raise RpcError(Code.TOO_MANY_SUBSCRIPTIONS, message)
         self._subscriptions += 1
         if since is None:
-            # Read it now, because the task starts later and would miss events.
+            # Fix the start now, because the task begins later and would miss the events in between.
             since = self._events.newest_seq
         self._nursery.start_soon(self._follow, prefix, since)
         return since if since > 0 else self._events.start_seq
