@@ -104,13 +104,13 @@ async def call_owner(node: Node) -> None:
         await trio.sleep(LOOK_S)
 
 
-async def _call(node: Node, command: str, occasion: str, finding: Finding, job: str = "") -> None:
+async def _call(node: Node, command: str, kind: str, finding: Finding, job_name: str = "") -> None:
     """Run the command, and report the event `owner.called`, whose `failed` is '' on success."""
     payload = {
-        "occasion": occasion, "found": finding.found, "remedy": finding.remedy,
+        "occasion": kind, "found": finding.found, "remedy": finding.remedy,
         "name": node.overlay.members.me.name, "peer": node.overlay.my_id,
         "network": node.overlay.network_id, "data_dir": str(node.config.data_dir),
-        "job": job, "at": time.time(),
+        "job": job_name, "at": time.time(),
     }  # fmt: skip
     # The failure to report. This text stays if the time limit cancels the block.
     reason = f"it did not end within {LIMIT_S:g} s"
@@ -131,4 +131,4 @@ async def _call(node: Node, command: str, occasion: str, finding: Finding, job: 
             )
         except (OSError, ValueError) as error:
             reason = str(error)
-    node.report("owner.called", {"occasion": occasion, "failed": reason})
+    node.report("owner.called", {"occasion": kind, "failed": reason})

@@ -335,15 +335,19 @@ def _what_counts_reveal(job: dict[str, Any]) -> str | None:
     return "the other members about how many records you train on"
 
 
-def _column_lines(columns: dict[str, dict[str, Any]], most: int, unmeasured: list[str]) -> Lines:
-    """List the columns that the model predicts, and at most `most` of its inputs. Leave out the
-    `unmeasured` inputs, which this owner's data lack.
+def _column_lines(
+    columns: dict[str, dict[str, Any]], max_inputs: int, unmeasured: list[str]
+) -> Lines:
+    """List the columns that the model predicts, and at most `max_inputs` of its inputs. Leave out
+    the `unmeasured` inputs, which this owner's data lack.
     """
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     input_names = [name for name in used if name not in predicted and name not in unmeasured]
-    if len(input_names) > most:
-        input_names[most:] = [f"and {len(input_names) - most} more (gossipctl job show)"]
+    if len(input_names) > max_inputs:
+        input_names[max_inputs:] = [
+            f"and {len(input_names) - max_inputs} more (gossipctl job show)"
+        ]
     return [("predicts", ", ".join(predicted) or None), ("from", ", ".join(input_names) or None)]
 
 

@@ -114,17 +114,17 @@ def slow_transfers(job: LocalJob) -> Finding | None:
     """
     progress = job.local.progress
     is_training = progress.state is State.TRAINING and progress.results.merged is None
-    if not is_training or (time := time_to_json(job)) is None:
+    if not is_training or (time_use := time_to_json(job)) is None:
         return None
-    if time["too_slow"]:
+    if time_use["too_slow"]:
         page = "rounds go on without a site whose connection is too slow"
-        return Finding("lines", "note", Message(time["too_slow"], page=page))
+        return Finding("lines", "note", Message(time_use["too_slow"], page=page))
     if progress.time_use.limit(is_over=False) is not Limit.TRANSFERS:
         return None
-    share = f"steps take {100 * (time['steps_share'] or 0):.0f} % of the time"
+    share = f"steps take {100 * (time_use['steps_share'] or 0):.0f} % of the time"
     message = Message(
-        f"{share}, limited by {time['limit']}",
-        Remedy(time["advice"], page=""),
+        f"{share}, limited by {time_use['limit']}",
+        Remedy(time_use["advice"], page=""),
         page=f"{share}, because transfers are slow",
     )
     return Finding("lines", "note", message)

@@ -174,8 +174,8 @@ def _job_headline(job: LocalJob) -> Headline:
         return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
-    if answer := study_headline(job):
-        return answer
+    if study_news := study_headline(job):
+        return study_news
     if progress.status.reason_code == NO_BASE:  # this peer lacks the pretrained model
         return Headline("attention", as_sentences(training(job).message))
     delay = hold_up(job)
