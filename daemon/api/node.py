@@ -54,7 +54,7 @@ async def info(node: Node, /) -> NodeInfo:
         "addresses": list(node.overlay.members.me.addresses),
         "encrypted": node.signer is not None,
         "deputy": node.credentials.deputy_key is not None and not node.credentials.is_founder,
-        **_membership(node),
+        **_own_certificate(node),
         "control": node.control_binds,
         "data_dir": str(node.config.data_dir),
         "config": config if await trio.Path(config := node.config.file).is_file() else "",
@@ -179,7 +179,7 @@ async def subscribe(
     return {"subscribed": prefix, "cursor": cursor}
 
 
-def _membership(node: Node) -> OwnCertificate:
+def _own_certificate(node: Node) -> OwnCertificate:
     if node.signer is None:
         return {"role": None, "certificate_expires_at": None, "revoked": None}
     certified = node.signer.certified

@@ -59,13 +59,13 @@ REPORT_TIMEOUT_S = 60.0
 GRAPH_LIBRARIES = ("networkx", "numpy", "scipy")
 
 
-def _robust(chosen: Robust, degree: int) -> Tolerance:
+def _robust(settings: Robust, degree: int) -> Tolerance:
     """Describe the job's robust rule for a peer with `degree` partners."""
     return {
-        "rule": chosen.rule if chosen.active else "mean",
-        "liars": chosen.liars if chosen.active else 0,
-        "tolerated": tolerated(degree) if chosen.active else 0,
-        "advice": advice(chosen.liars, degree) if chosen.active else "",
+        "rule": settings.rule if settings.active else "mean",
+        "liars": settings.liars if settings.active else 0,
+        "tolerated": tolerated(degree) if settings.active else 0,
+        "advice": advice(settings.liars, degree) if settings.active else "",
     }
 
 
@@ -386,8 +386,8 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
     answer = await _join_at_any(node, ticket.addresses)
     if credentials.site in node.site_tickets.listed():
         return answer | {"site": credentials.site}
-    advice = "for a site of the roster, ask the founder for: gossipctl invite --site NAME"
-    return answer | {"warning": f"{warning}; {advice}"}
+    remedy = "for a site of the roster, ask the founder for: gossipctl invite --site NAME"
+    return answer | {"warning": f"{warning}; {remedy}"}
 
 
 @method("overlay.leave", on_page=True, audit=Audit(is_always_possible=True))

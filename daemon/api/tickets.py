@@ -125,7 +125,7 @@ async def make_ticket(
         "role": checked_role,
         "site": site,
     }
-    return answer, [note for note in (*site_warnings, warning) if note]
+    return answer, [message for message in (*site_warnings, warning) if message]
 
 
 @method("network.tickets", read_only=True, errors=[Code.NETWORK_REFUSED])

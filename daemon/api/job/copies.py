@@ -147,7 +147,7 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
         node.store.rewrite()  # deleted values stay in the database's file until it is rewritten
         # Also clean the other databases: the kept copies, and the data directory's own if no daemon
         # runs. In that case `node.store` is only a temporary copy (`daemon.reader`).
-        for folder in (data_dir, *(copy.folder for copy in kept_copies(data_dir))):
+        for folder in (data_dir, *(kept.folder for kept in kept_copies(data_dir))):
             if folder / DATABASE != node.store.path:
                 record_hashes.rewrite(folder / DATABASE, change)
     for path in files:

@@ -162,6 +162,6 @@ def _job_with_scales(job: LocalJob) -> PostedJob:
     return posted
 
 
-async def _columns_of(job: Job) -> dict[str, Column]:
+async def _columns_of(settings: Job) -> dict[str, Column]:
     """Parse the job's columns in a thread, because thousands of them take a second."""
-    return await trio.to_thread.run_sync(columns.read, job.data.columns)
+    return await trio.to_thread.run_sync(columns.read, settings.data.columns)

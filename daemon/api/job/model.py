@@ -376,9 +376,9 @@ async def import_file(
     }
 
 
-async def _ask(job: LocalJob, command: Any, answer: Any) -> Any:
+async def _ask(job: LocalJob, command: Any, reply_type: Any) -> Any:
     with _learner_errors():
-        reply, _ = await (await _current_run(job)).ask(command, answer)
+        reply, _ = await (await _current_run(job)).ask(command, reply_type)
     return reply
 
 

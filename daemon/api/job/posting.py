@@ -515,19 +515,19 @@ def _parse_job(table: dict[str, Any] | None, toml: str | None, bases_dir: Path) 
     raise job_invalid(message)
 
 
-async def _check_code(config: Config, job: Job) -> None:
+async def _check_code(config: Config, settings: Job) -> None:
     """Raise RpcError if the code that the job names or brings cannot be imported. Such a job would
     stop all peers.
     """
     # Code that the job only names is installed on this machine, and is imported as it is.
-    names = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
+    names = [name for name in settings.local_names(own_data=True) if is_code_reference(name)]
     if names:
         await _check_import(CheckCode(names))
     # Code that comes with the job is imported in the sandbox.
-    if job.brings_code:
+    if settings.brings_code:
         with TemporaryDirectory(prefix="gossipd-") as folder:
-            question = CheckCode([job.model.name], job.model.code)
-            await _check_import(question, reach_of(config, job, Path(folder)))
+            question = CheckCode([settings.model.name], settings.model.code)
+            await _check_import(question, reach_of(config, settings, Path(folder)))
 
 
 async def _check_import(question: CheckCode, reach: Reach | None = None) -> None:

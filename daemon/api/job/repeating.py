@@ -80,7 +80,7 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
 
     That is a new version of the job. Owners who have approved the last one are asked again only
     if `min_peers` had to be lowered, or totals would reveal more."""
-    settings = _posted(job).job
+    settings = _job_to_post_again(job).job
     progress = job.local.progress
     study = settings.study
     if not study.sites:
@@ -113,7 +113,7 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
         changed = replace(changed, algorithm_keys=None)
     # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too.
     is_repeat = job.board.approval.repeat_of_owner == job.run
-    result = await _post(job, changed, is_repeat=is_repeat)
+    result = await _post_again(job, changed, is_repeat=is_repeat)
     return {**result, "without": list(left_out), "asks_again": asks_again}
 
 
@@ -133,7 +133,7 @@ async def repeat(
 
     Sites that have joined since are added to a roster. Those that have declined or withdrawn are
     dropped. This approves the run on this site's records, unless only a few have changed."""
-    posted = _posted(job, compares_anew=True)
+    posted = _job_to_post_again(job, compares_anew=True)
     local = job.local
     settings = posted.job
     study = posted.job.study
@@ -168,7 +168,7 @@ async def repeat(
         settings = _for_peers(settings, len(trainers))
     training = replace(settings.training, start="continue" if continues else "fresh")
     settings = replace(settings, seed=next_seed(posted.run), training=training)
-    result = await _post(job, settings, is_repeat=True)
+    result = await _post_again(job, settings, is_repeat=True)
     exclude_sites(job, dropped_by_name, but=added_by_name)
     return {
         **result,
@@ -235,7 +235,7 @@ def with_site(job: LocalJob, site: str) -> Job:
 
     Raises RpcError.
     """
-    settings = _posted(job).job
+    settings = _job_to_post_again(job).job
     gone = {entry.name for entry in job.local.progress.start.roster if entry.state in GONE}
     sites = (*(name for name in settings.study.sites if name not in gone), site)
     without = tuple(name for name in settings.study.without if name not in gone)
@@ -251,7 +251,7 @@ def may_post_again(job: LocalJob) -> bool:
     return not board.unapproved or (bool(board.withdrawal) and board.own_run == job.run)
 
 
-def _posted(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
+def _job_to_post_again(job: LocalJob, *, compares_anew: bool = False) -> PostedJob:
     """Return the current job. Raises RpcError unless this peer's owner may post it again as its
     leader.
 
@@ -293,9 +293,9 @@ def _for_sites(settings: Job, study: Study) -> Job:
     """
     count = len(study.expected)
     count_before = len(settings.study.expected)
-    least = min_sites(settings) if count_before > 1 else 1
-    if count < least:
-        too_few = f"needs at least {least} sites, and {count} would be left."
+    min_count = min_sites(settings) if count_before > 1 else 1
+    if count < min_count:
+        too_few = f"needs at least {min_count} sites, and {count} would be left."
         remedy = Remedy(
             "Invite another one (gossipctl invite --site NAME), or change the job and submit it"
             " again",
@@ -322,7 +322,7 @@ def _for_peers(settings: Job, count: int) -> Job:
     return replace(settings, training=replace(settings.training, min_peers=min_peers))
 
 
-async def _post(job: LocalJob, settings: Job, *, is_repeat: bool) -> ResubmittedJob:
+async def _post_again(job: LocalJob, settings: Job, *, is_repeat: bool) -> ResubmittedJob:
     return {
         **await post(job, settings, is_repeat=is_repeat),
         "sites": list(settings.study.expected),
