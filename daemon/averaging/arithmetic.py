@@ -27,14 +27,14 @@ MAX_COMMAND_S = 300.0  # a gigabyte takes only seconds, so a slower process hang
 
 
 @dataclass(slots=True)
-class _Order:
+class _Queued:
     """A command that waits for the process. When `is_done` is set, `result` has the reply and its
     payload, or is None and `failure` says why.
     """
 
     command: MeanCommand
     payload: Sequence[Payload]
-    answer: tuple[MeanStepDone, Buffer] | None = None
+    result: tuple[MeanStepDone, Buffer] | None = None
     failure: str = "it does not answer"
     is_done: trio.Event = field(default_factory=trio.Event)
 
@@ -46,8 +46,8 @@ class Arithmetic:
 
     def __init__(self, start_learner: StartLearner) -> None:
         self._start_learner = start_learner
-        self._send, self._orders = trio.open_memory_channel[_Order](0)
-        self._current: _Order | None = None  # the order that was received and is not done yet
+        self._send, self._queue = trio.open_memory_channel[_Queued](0)
+        self._current: _Queued | None = None  # taken from the queue, and not done yet
         self._has_process = False
         self.pool = Pool()
 
@@ -60,21 +60,21 @@ class Arithmetic:
             await trio.lowlevel.checkpoint_if_cancelled()
             return MeanStepDone(), bytearray()
         for _ in range(2):  # try twice, because the process may have been killed while it was idle
-            order = _Order(command, payload)
-            await self._send.send(order)
-            await order.is_done.wait()
-            if order.answer is not None:
-                return order.answer
+            queued = _Queued(command, payload)
+            await self._send.send(queued)
+            await queued.is_done.wait()
+            if queued.result is not None:
+                return queued.result
         raise AverageFailed(
             "failed",
-            f"the daemon's process for averages has failed: {order.failure}",
+            f"the daemon's process for averages has failed: {queued.failure}",
             "check the free memory, and learner.log in the data directory",
         )
 
     async def run(self) -> None:
         """Start the process whenever there are commands. Runs until cancelled."""
         while True:
-            self._current = await self._orders.receive()
+            self._current = await self._queue.receive()
             try:
                 with self.pool.opened():
                     # The arguments give the name of the learner's run, and ask for no sandbox.
@@ -86,7 +86,7 @@ class Arithmetic:
             self._release()
 
     async def _serve(self, learner: Learner) -> None:
-        """Execute orders until no order has come for IDLE_S, or an order takes too long."""
+        """Execute commands until none has come for IDLE_S, or one takes too long."""
         # A first command without a payload tells the process that it needs no PyTorch.
         with trio.move_on_after(MAX_COMMAND_S) as limit:
             await learner.call(CheckValues((), is_masked=False), MeanStepDone)
@@ -95,17 +95,17 @@ class Arithmetic:
         self._has_process = True
         while self._current is not None:
             with trio.move_on_after(MAX_COMMAND_S) as limit:
-                self._current.answer = await learner.call(
+                self._current.result = await learner.call(
                     self._current.command, MeanStepDone, self._current.payload
                 )
             if limit.cancelled_caught:
                 return
             self._release()
             with trio.move_on_after(IDLE_S):
-                self._current = await self._orders.receive()
+                self._current = await self._queue.receive()
 
     def _release(self) -> None:
-        """Wake the caller of the current order, and drop the reference to its memory."""
+        """Wake the caller of the current command, and drop the reference to its memory."""
         if self._current is not None:
             self._current.is_done.set()
             self._current = None

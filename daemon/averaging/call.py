@@ -158,24 +158,24 @@ class Call:
         try:
             # Request the data of the kept group in advance, which saves a round trip.
             incoming.ask(callers.kept_group)
-            mask = await callers.agree(Ready(public_key, self.request.weight, self._exponents))
-            if mask is None:
+            group = await callers.agree(Ready(public_key, self.request.weight, self._exponents))
+            if group is None:
                 return
-            self._attempts[mask.sum_digest] = mask
-            incoming.on_group(mask)
-            parts = await self._sum(mask, secret, incoming)
+            self._attempts[group.sum_digest] = group
+            incoming.on_group(group)
+            parts = await self._sum(group, secret, incoming)
             if parts is not None:
                 self._served.keep_slice()  # slower members may still have to fetch it
-                self._keep_mean(mask, parts)
+                self._set_mean(group, parts)
                 return
         finally:
             self._awaited = incoming.awaited().awaited
             incoming.close()
             self._served.end_sum()
-        self._on_failed_sum(mask)
+        self._on_failed_sum(group)
         await trio.sleep(RETRY_S)
 
-    def _on_failed_sum(self, mask: MaskForGroup) -> None:
+    def _on_failed_sum(self, group: MaskForGroup) -> None:
         """Report why the sum of a group has failed, before `run` tries again.
 
         For a masked sum, raise AverageFailed instead, unless another member has the mean.
@@ -183,7 +183,7 @@ class Call:
         callers = self.callers
         given_up = callers.given_up
         assert given_up is not None
-        if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(mask.members)):
+        if given_up.cause is events.Cause.GAVE_UP and (lost := callers.lost(group.members)):
             # Another member gave up first, but the real cause is a lost member.
             given_up = events.GiveUp(events.Cause.GONE, lost)
         # A cause's value is its text, with {} for the members to blame.
@@ -195,38 +195,40 @@ class Call:
         self._local.report("average.retry", data)
 
     async def _sum(
-        self, mask: MaskForGroup, secret: X25519PrivateKey, incoming: Incoming
+        self, group: MaskForGroup, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
         """Return the parts of a group's mean, or None if the agreement has given up."""
         dtype_counts = self._layout.dtype_counts
         is_masked = self.request.is_masked
-        group = _terms(mask, is_masked=is_masked)
-        own_index = list(mask.members).index(self._local.overlay.my_id)
+        terms = _terms(group, is_masked=is_masked)
+        own_index = list(group.members).index(self._local.overlay.my_id)
         own_values: Buffer = self._values
         if is_masked:
             masking = means.MaskValues(
-                dtype_counts, group, secret.private_bytes_raw(), mask.sum_digest.encode()
+                dtype_counts, terms, secret.private_bytes_raw(), group.sum_digest.encode()
             )
-            own_values = await self._compute(mask, masking, own_values)
+            own_values = await self._compute(group, masking, own_values)
 
         async def add(shares: list[Payload]) -> Buffer:
-            command = means.ReduceShares(dtype_counts, group, is_masked, own_index)
-            return await self._compute(mask, command, own_values, *shares)
+            command = means.ReduceShares(dtype_counts, terms, is_masked, own_index)
+            return await self._compute(group, command, own_values, *shares)
 
         # `all_reduce` cuts `shares` into one equal share for each member. The values are followed
         # by zeros, which fill the last share.
-        shares = memoryview(own_values)[: len(group) * self._slice_bytes(len(group))]
-        own_slice = await all_reduce(mask, shares, self._served, incoming, add=add, wait=self._wait)
+        shares = memoryview(own_values)[: len(terms) * self._slice_bytes(len(terms))]
+        own_slice = await all_reduce(
+            group, shares, self._served, incoming, add=add, wait=self._wait
+        )
         if own_slice is None:
             return None
         # Put all slices into the group's order. Masked slices have to be decoded into the mean.
         # Unmasked slices already hold the mean, so `OpenMean` only checks them.
         slices = incoming.take(SLICE)
         slices.insert(own_index, own_slice)
-        mean = await self._compute(mask, means.OpenMean(dtype_counts, group, is_masked), *slices)
+        mean = await self._compute(group, means.OpenMean(dtype_counts, terms, is_masked), *slices)
         if is_masked:
             return [mean]
-        size = self._slice_bytes(len(group))
+        size = self._slice_bytes(len(terms))
         # All slices have the same size, so the last ones end with padding. Cut that off: for 40
         # bytes in three slices of 16, keep 16, 16 and 8.
         used_sizes = (
@@ -246,13 +248,13 @@ class Call:
         # reported, in which `joint.digest` names the group of that mean. If none of this call's
         # attempts had that group, this peer is not in the mean.
         standing = callers.agreement.members[donors[0]].standing if donors else None
-        mask = self._attempts.get(standing.joint.digest) if standing else None
-        if mask is None:
+        group = self._attempts.get(standing.joint.digest) if standing else None
+        if group is None:
             self.last_number = max([self._number, *callers.last_numbers.values()])
             raise self._late({*donors, *callers.last_numbers})
 
         def check(offer: Offer) -> None:
-            if (offer.layout, offer.size_bytes) != (mask.sum_digest, self._layout.size_bytes):
+            if (offer.layout, offer.size_bytes) != (group.sum_digest, self._layout.size_bytes):
                 raise FetchFailed("it offers another mean")
 
         try:
@@ -265,13 +267,13 @@ class Call:
         )
         if checked.invalid is not None:
             raise self._bad_number_from(donors[0])
-        self._keep_mean(mask, [mean])
+        self._set_mean(group, [mean])
 
-    def _keep_mean(self, mask: MaskForGroup, parts: Sequence[Payload]) -> None:
-        weights = {peer: ready.weight for peer, ready in mask.members.items()}
+    def _set_mean(self, group: MaskForGroup, parts: Sequence[Payload]) -> None:
+        weights = {peer: ready.weight for peer, ready in group.members.items()}
         self.mean = Mean(parts, weights, self._number, self.callers.audience(weights))
         self.last_number = self._number
-        self._mean_group = mask.sum_digest
+        self._mean_group = group.sum_digest
 
     def _still_summing(self) -> set[str]:
         """Return the other members of the mean that do not have it yet, and are still calling."""
@@ -284,14 +286,14 @@ class Call:
         return self.callers.given_up is None
 
     async def _compute(
-        self, mask: MaskForGroup, command: means.MeanCommand, *payload: Payload
+        self, group: MaskForGroup, command: means.MeanCommand, *payload: Payload
     ) -> Buffer:
         """Run a command in the process that does the arithmetic, and return its bytes. Raises
         AverageFailed if a member has sent a bad number, or if the values cannot be summed.
         """
         reply, data = await self._arithmetic.compute(command, *payload)
         if reply.invalid is not None:
-            raise self._bad_number_from(list(mask.members)[reply.invalid])
+            raise self._bad_number_from(list(group.members)[reply.invalid])
         if reply.problem:
             remedy = "check that all run the same gossipd, with weights within a factor of 2**40"
             raise AverageFailed("values", reply.problem, remedy)
@@ -394,11 +396,11 @@ def outdated(request: Request, last_number: int, peers: Iterable[str] = ()) -> A
     return AverageFailed("late", text, remedy, peers)
 
 
-def _terms(mask: MaskForGroup, *, is_masked: bool) -> tuple[Term, ...]:
+def _terms(group: MaskForGroup, *, is_masked: bool) -> tuple[Term, ...]:
     """Describe a group for the process that computes, with normalized weights. Raises AverageFailed
     if the weights give no mean.
     """
-    weights = [ready.weight for ready in mask.members.values()]
+    weights = [ready.weight for ready in group.members.values()]
     # Only the ratios of the weights matter. In a masked sum, scale them so that the smallest is 1,
     # as the masking requires. Otherwise scale them so that the largest is 1.
     unit = min(weights) if is_masked else max(weights)
@@ -407,5 +409,5 @@ def _terms(mask: MaskForGroup, *, is_masked: bool) -> tuple[Term, ...]:
         raise AverageFailed("values", text, "give a positive weight")
     return tuple(
         Term(peer, ready.key, ready.weight / unit, (ready.exponents[0], ready.exponents[1]))
-        for peer, ready in mask.members.items()
+        for peer, ready in group.members.items()
     )

@@ -168,10 +168,10 @@ class LastMean:
     async def _fetch(self, peer: str) -> tuple[Layout, Mean]:
         """Fetch the mean from a member. Raises FetchFailed, and AverageFailed if it is too
         large."""
-        sizes = []  # empty until the member has offered its mean
+        offered_sizes = []  # empty until the member has offered its mean
 
         def check(offer: Offer) -> None:
-            sizes.append(offer.size_bytes)
+            offered_sizes.append(offer.size_bytes)
             if offer.size_bytes > self._policy.max_bytes:
                 raise FetchFailed("it is too large")
             if not self.number <= offer.version < 2**53:
@@ -184,7 +184,7 @@ class LastMean:
         except FetchFailed:
             # If the mean is too large, `check_size` raises AverageFailed. No other keeper is asked
             # then, because all have the same mean.
-            self._policy.check_size(max(sizes, default=0))
+            self._policy.check_size(max(offered_sizes, default=0))
             raise
         # The owner may have blocked the member during the download.
         if not self._partners.admitted([peer], self._lookup.peers):
