@@ -216,23 +216,23 @@ def _drop_upload_keys(table: dict[str, Any]) -> None:
         table.get("data", {}).pop(key, None)
 
 
-def _anchor_paths(table: dict[str, Any], written: Settings, folder: str) -> None:
+def _anchor_paths(table: dict[str, Any], file_settings: Settings, folder: str) -> None:
     """Make the paths of data in a file's `table` absolute, if they are relative to a `folder` other
     than the working directory.
     """
     if folder != _working_directory():
-        paths = {key: written[key] for key in (SOURCE, DATASETS) if key in written}
+        paths = {key: file_settings[key] for key in (SOURCE, DATASETS) if key in file_settings}
         for key, value in _absolute(paths, folder).items():
             table["data"][key.removeprefix("data.")] = value
 
 
-def _remembered_table(kept: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
+def _remembered_table(remembered: Settings, file: _ConfigFile, data_dir: Path) -> dict[str, Any]:
     """Return the remembered settings as a table, which is one layer of the configuration."""
     if file.is_recalled:
         # Keep the present data directory. The file may name it relative to another folder, or may
         # name the directory from which a backup was made.
-        return nested(kept | {"node.data_dir": str(data_dir)})
-    return nested(kept)
+        return nested(remembered | {"node.data_dir": str(data_dir)})
+    return nested(remembered)
 
 
 def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
@@ -243,44 +243,46 @@ def _warn_of_missing_data(config: Config, warnings: list[str]) -> None:
         )
 
 
-def _describe_recalled(kept: Settings, file: _ConfigFile) -> tuple[str, ...]:
+def _describe_recalled(remembered: Settings, file: _ConfigFile) -> tuple[str, ...]:
     recalled = []
     if file.is_recalled:
         recalled.append(f"the settings in {file.path}")
-    for key, value in kept.items():
+    for key, value in remembered.items():
         if value not in ("", {}, []):
             recalled.append(f"{key} = {toml_value(value)}")
     return tuple(recalled)
 
 
-def _keeps_upload(last: Memory, now: Settings, written: Settings) -> bool:
+def _keeps_upload(last: Memory, given_now: Settings, file_settings: Settings) -> bool:
     """Whether the last start's upload stays in use: its file still exists, and the user names no
     new data. `given_now` has the settings from this start's flags and variables.
     """
     source = str(last.given.get(SOURCE))
     if not upload_with(source) or missing_path(source):
         return False
-    named = _absolute(now, _working_directory()).get(SOURCE)
+    named = _absolute(given_now, _working_directory()).get(SOURCE)
     is_new_in_command = named not in (None, last.replaced)
-    is_new_in_file = written.get(SOURCE) not in (None, last.in_file.get(SOURCE))
+    is_new_in_file = file_settings.get(SOURCE) not in (None, last.in_file.get(SOURCE))
     return not is_new_in_command and not is_new_in_file
 
 
-def _separate_upload_settings(kept: Settings, in_file: object, warnings: list[str]) -> None:
+def _separate_upload_settings(
+    remembered: Settings, data_section: object, warnings: list[str]
+) -> None:
     """Make sure that the settings of an upload and those of other data are not mixed.
 
     If the upload stays, its settings are removed from the file's [data] section (`data_section`).
     If it is replaced, they are removed from `remembered`.
     """
     # `recall` has already removed SOURCE from `remembered` if other data replace the upload.
-    is_replaced = SOURCE not in kept
+    is_replaced = SOURCE not in remembered
     if is_replaced:
         warnings.append("the data that are named now replace those that were chosen on the page")
     for key in OF_UPLOAD:
         if is_replaced:
-            kept.pop(f"data.{key}", None)
-        elif f"data.{key}" in kept and isinstance(in_file, dict):
-            in_file.pop(key, None)
+            remembered.pop(f"data.{key}", None)
+        elif f"data.{key}" in remembered and isinstance(data_section, dict):
+            data_section.pop(key, None)
 
 
 def remember_also(data_dir: Path, settings: Settings) -> None:
@@ -379,15 +381,15 @@ def _working_directory() -> str:
         return os.sep
 
 
-def _anchor_folder(written: Settings, changed: set[str], last: str) -> str:
+def _anchor_folder(file_settings: Settings, changed: set[str], last_folder: str) -> str:
     """Return the folder to which the configuration file's paths are relative.
 
     That is the last start's folder, unless the file now names other data and these can be found
     from the working directory.
     """
-    source = written.get(SOURCE)
+    source = file_settings.get(SOURCE)
     is_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)
-    return _working_directory() if is_here or not last else last
+    return _working_directory() if is_here or not last_folder else last_folder
 
 
 def _absolute(settings: Settings, folder: str) -> Settings:
