@@ -71,9 +71,9 @@ class Upload:
 
     async def _take(self, max_bytes: int) -> memoryview:
         while not self._unread and not self.has_ended:
-            with trio.move_on_after(PAUSE_LIMIT_S) as scope:
+            with trio.move_on_after(PAUSE_LIMIT_S) as timer:
                 message = await self._receive()
-            if scope.cancelled_caught:
+            if timer.cancelled_caught:
                 raise NotAdmitted(408, f"an upload must not pause for {PAUSE_LIMIT_S:g} s\n")
             self._unread = memoryview(message.get("body", b""))
             self.has_ended = not message.get("more_body")

@@ -370,6 +370,6 @@ def _id_of(item: Any) -> Any:
     )
 
 
-def _error_response(identity: Any, error: RpcError) -> dict[str, Any]:
+def _error_response(request_id: Any, error: RpcError) -> dict[str, Any]:
     error_object = {"code": error.code, "message": str(error), "data": error.data}
-    return {"jsonrpc": "2.0", "error": error_object, "id": identity}
+    return {"jsonrpc": "2.0", "error": error_object, "id": request_id}

@@ -182,8 +182,8 @@ class _Connections:
         stream_set = self._open if is_served else self._refused
         stream_set.add(stream)
         try:
-            with trio.CancelScope() as scope:
-                clock = Clock(scope)
+            with trio.CancelScope() as cancel_scope:
+                clock = Clock(cancel_scope)
                 clock.start()
                 await Connection(
                     self._app if is_served else _too_many,
