@@ -93,7 +93,7 @@ def approve_command(target: Target) -> str:
 
 
 def approve(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl job approve`: show the job, ask the owner, and send the approval."""
+    """Run `gossipctl job approve`. Raises ControlError if the owner does not approve."""
     answer = call(target, "job.show")
     if answer["job"] is None:
         present(lambda: answer, lambda _: "there is no job yet", arguments)
@@ -102,7 +102,8 @@ def approve(target: Target, arguments: Arguments) -> None:
     if flags.members:
         answer = _with_members(answer, flags.members)
 
-    # In an experiment, --later is useful even if this run is approved already.
+    # Each further run of an experiment is a new version, so --later is useful there even if this
+    # run is approved already.
     extends_approval = flags.later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or flags.least_records or extends_approval):
         _say_nothing_to_approve(target, answer, flags, arguments)
@@ -120,7 +121,6 @@ def approve(target: Target, arguments: Arguments) -> None:
         arguments,
     )
 
-    # If the owner's data have changed again meanwhile, that needs another approval.
     if with_further_change(target, answer):
         if flags.skips_question:
             raise ControlError(REFUSED, text_with_job(CHANGED_MEANWHILE, target.job))
@@ -175,9 +175,7 @@ def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, A
 
 
 def _stop_without_terminal(target: Target, answer: ShownJob, *, is_full: bool) -> NoReturn:
-    """There is no terminal to ask in. Describe the job, and raise a ControlError that names the
-    flags which approve it.
-    """
+    """Describe the job, and raise a ControlError that names the flags which approve it."""
     # Leave out the last paragraph, which is the question.
     print(question(target, answer, is_full=is_full).rpartition("\n\n")[0])
     job_code = answer.get("code") if answer["unapproved"] else None
@@ -203,9 +201,8 @@ def _success_text(answer: ShownJob, *, lowers_threshold: bool) -> str:
 
 
 def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
-    """Check whether the owner's data have changed again while the owner was approving a change.
-
-    Returns a new answer of `job.show` if another change waits for approval, and otherwise None.
+    """Return a new answer of `job.show` if the owner's data have changed again while the owner was
+    approving, so that another approval is needed. Otherwise return None.
     """
     if not has_key(approved, "data_change"):
         return None
@@ -230,7 +227,8 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
         raise ControlError(USAGE, "--members is for jobs with privacy.secure_aggregation")
     selected = {member["peer"]: member for member in sums["members"] if member["self"]}
     shown = {member["peer"]: member for member in sums["members"]}
-    # The daemon shows a site's name only for the member that is certified for it.
+    # Names suffice here: the daemon shows a site's name only for the member that is certified for
+    # that site.
     known = MemberNames(KnownMember(peer, member["name"]) for peer, member in shown.items())
     for word in map(str.strip, chosen.split(",")):
         try:
@@ -240,7 +238,6 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
             reason = str(error) if error.candidates else f"{word!r} is not one of: {choices}"
             raise ControlError(USAGE, f"--members: {reason}") from None
         selected[peer] = shown[peer]
-    # `smallest` is the fewest members that the job allows in one sum.
     if len(selected) < sums["smallest"]:
         needed = f"the job needs {sums['smallest']}, you included"
         raise ControlError(USAGE, f"--members: these are {len(selected)}, and {needed}")
@@ -301,7 +298,7 @@ def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
         return f"{pairs(_secure_sum_lines(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
     text = _approval_text(target, answer, is_full=is_full)
     if brought := answer.get("code"):
-        _text_of(brought)  # raises if the code has not arrived
+        _text_of(brought)  # called only for its error
         text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
     if growth := on_growth(answer):
         text += f"\n\nYou can also approve later versions. {growth}"
@@ -334,5 +331,5 @@ def _secure_sum_lines(sums: SecureSums | None) -> list[tuple[str, str]]:
     """Return table lines that say what secure aggregation hides, and among which members."""
     if not sums:
         return []
-    # `whom` names the members that count now. Show instead those that will count after an approval.
+    # "whom" names the members that count now, and "question" those that will after an approval.
     return secure_sums(sums | {"whom": sums["question"]})

@@ -101,9 +101,8 @@ def _audit(target: Target, arguments: Arguments) -> None:
 
 
 def _entries(entries: list[dict[str, Any]]) -> str:
-    """Format the entries of the audit log as a table."""
     rows = []
-    # The numbers of the entries whose action has failed. A later entry "failed" names each.
+    # An action that fails is followed by an entry "failed", which has the action's entry number.
     failed = {
         str(entry["details"].get("entry")) for entry in entries if entry["action"] == "failed"
     }

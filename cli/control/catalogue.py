@@ -57,9 +57,8 @@ def _terms(arguments: Arguments) -> dict[str, Any]:
 
     data = source_of(arguments.data)
     kind, colon, path = data.partition(":")
-    # The data are given as KIND:PATH, such as csv:table.csv. The daemon has another working
-    # directory, so the path must be absolute. A kind with a dot is a Python module, and `C:` is a
-    # drive.
+    # In KIND:PATH, such as csv:table.csv, make the path absolute, because the daemon has another
+    # working directory. Two other forms have a colon too: package.module:name, and a drive (`C:`).
     if colon and "." not in kind and not Path(data).drive:
         data = f"{kind}:{Path(path).expanduser().absolute()}"
     return {"data": data, "script": arguments.train, "priority": arguments.priority}
@@ -120,7 +119,6 @@ def jobs(answer: JobList) -> str:
 
 
 def _state(job: ListedJob) -> str:
-    """Describe the state of a job at this peer, for the column HERE."""
     if job.get("withdrawal"):
         return str(job["withdrawal"])
     if job["unapproved"]:

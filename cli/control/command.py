@@ -21,7 +21,6 @@ OLDER = "the running daemon is older than this gossipctl"
 RESTART = "restart it, so that it uses the installed version"
 
 Arguments = argparse.Namespace
-# The function that carries out a command.
 Run = Callable[[Target, Arguments], None]
 Answer = TypeVar("Answer")
 View = Callable[[Answer], str]
@@ -61,7 +60,7 @@ class Commands:
 
 
 def takes_run(command: argparse.ArgumentParser) -> None:
-    """Add the optional argument RUN, which names an earlier training run by number, name or id.
+    """Add the optional argument RUN (`arguments.earlier`): a run's number, name or id.
 
     The command must be made with `shows` or wrapped in `finding_run`; both convert RUN to an id.
     """
@@ -122,8 +121,7 @@ def present(
             answer = ask()
         shown = text(answer, view, arguments, indent=None if period else 2)
         if period and not arguments.json and sys.stdout.isatty():
-            # Clear the terminal first.
-            shown = "\x1b[H\x1b[2J" + shown
+            shown = "\x1b[H\x1b[2J" + shown  # clears the terminal first
         print(shown, flush=True)
         if not period:
             return

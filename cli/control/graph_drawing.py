@@ -46,9 +46,7 @@ def dot(answer: Topology) -> str:
 
 
 def png(answer: Topology, path: Path) -> None:
-    """Write the graph as a picture, in the format that the file name's ending gives. Raises
-    ControlError if matplotlib is missing or the file cannot be written.
-    """
+    """Write the graph as a picture, in the format of the file's ending. Raises ControlError."""
     try:
         import matplotlib
     except ImportError:

@@ -50,7 +50,7 @@ def _list_events(target: Target, arguments: Arguments) -> EventList:
 
 
 def events(answer: EventList) -> str:
-    """Format a list of events, one in each line."""
+    """Format the answer of `gossipctl events`."""
     return "\n".join(event(item) for item in answer["events"]) or "no events"
 
 

@@ -128,7 +128,8 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
-    """Format the answer of `gossipctl job show`: the job as TOML, below comments on its state.
+    """Format the answer of `gossipctl job show`: first comments on its state, then the job as TOML.
+
     `chosen` is the value of --job, which the suggested commands repeat.
     """
     # Imported here: few commands need them.
@@ -164,7 +165,6 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 
 
 def _share(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl data share`: show this owner's figures, and send them if the owner agrees."""
     scales_answer = call(target, "data.figures")
     if not scales_answer["figures"]:
         least = scales_answer.get("least", 200)  # the limit of older daemons
@@ -178,7 +178,6 @@ def _share(target: Target, arguments: Arguments) -> None:
 
 
 def _agree(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl data agree`: submit the job again, with the scales pooled from all owners."""
     agreement = call(target, "data.scales")
     if not agreement["changed"]:
         what = "the job has this scale already" if agreement["owners"] else (
@@ -191,9 +190,7 @@ def _agree(target: Target, arguments: Arguments) -> None:
 
 
 def _confirm(text: str, question: str, arguments: Arguments) -> None:
-    """Show `text` and ask the question, unless --yes was given. Raises ControlError if the owner
-    does not agree.
-    """
+    """Raise ControlError unless the owner agrees, with --yes or in the terminal."""
     if arguments.yes:
         return
     print(text)

@@ -36,7 +36,7 @@ def _landscape(target: Target, arguments: Arguments) -> None:
 
 
 def _draw(target: Target, picture: Path, moments: int) -> dict[str, Any]:
-    """Fetch the models and write the picture, which shows `moments` of this peer's rounds.
+    """Write the picture. `moments` is the number of this peer's rounds whose models it shows.
 
     Returns what was drawn, and its cost in bytes and time. Raises ControlError.
     """

@@ -19,10 +19,8 @@ if TYPE_CHECKING:
     from gossipd.api.node import NodeInfo
 
 EXPIRED = "EXPIRED"
-# The two graphs that `gossipctl topology` can show, each with its description.
 GRAPHS = {"mixing": "partners for mixing", "overlay": "links for membership and failure detection"}
 LONGEST_NAME = 16  # characters; a table cuts longer names
-# Advice on how a member with an expired certificate returns: another member, or this peer.
 WAY_BACK = (
     "An expired member returns with a new ticket from an issuer (gossipctl invite).\n"
     "It then runs gossipd start --join TICKET, or gossipctl join TICKET.\n"
@@ -66,8 +64,6 @@ def _members(target: Target, arguments: Arguments) -> None:
 
 
 def _topology(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl topology`: print the graph as Graphviz text, draw it, or describe it."""
-
     def ask() -> Topology:
         graph = "overlay" if arguments.links else ""
         return call(target, "overlay.topology", {"graph": graph, "round": arguments.round})
@@ -96,7 +92,7 @@ def members(answer: list[ListedMember]) -> str:
         for member in answer
     ]
     shown = table(("PEER", "NAME", "STATE", "LINK", "TRAINS", "ROLE", "CERTIFIED"), rows)
-    # The notes below the table. "left_out" has the reason why a member does not train.
+    # "left_out" has the reason why a member does not train.
     reasons = [about(m["name"], m["left_out"]) for m in answer if m.get("left_out")]
     if expired := [member for member in answer if member.get("expired")]:
         reasons.append(OWN_WAY_BACK if any(member["self"] for member in expired) else WAY_BACK)
@@ -140,14 +136,13 @@ def addresses(answer: list[ListedMember]) -> str:
 
 
 def _name(member: ListedMember) -> str:
-    """Return a member's name for a table: cut to LONGEST_NAME, and marked if it is this peer."""
     name = str(member["name"])
     name = name if len(name) <= LONGEST_NAME else name[: LONGEST_NAME - 1] + "…"
     return name + (" (this peer)" if member["self"] else "")
 
 
 def _trains(member: ListedMember) -> str:
-    """Say whether a member trains, or name its part if it trains on one."""
+    """Say whether a member trains. In place of "yes", name its part of the data if it has one."""
     # An older daemon sends no key "trains", and only says whether the member has a learner.
     older = "yes" if member["learner"] else "no"
     trains = str(member.get("trains", older))

@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from gossipd.script.runs.config_values import Config
 
 PAGE = 5000  # how many rounds are requested from the daemon at once
-# MLflow's limits: the metrics and the parameters in one request, and the length of a parameter's
-# value.
-BATCH = 1000
-MAX_PARAMETERS = 100
-MAX_VALUE = 6000
-MAX_NAME = 250  # MLflow's limit for the name of a metric, a parameter or a run
+# MLflow's limits.
+BATCH = 1000  # metrics in one request
+MAX_PARAMETERS = 100  # parameters in one request
+MAX_VALUE = 6000  # characters in a parameter's value
+MAX_NAME = 250  # characters in the name of a metric, a parameter or a run
+
 MAX_FOLDER = 100  # the longest name of a run's folder, in ASCII characters
 # Windows treats a file with one of these names as a device, whatever its extension.
 WINDOWS_DEVICE = re.compile(r"(?i)(?<![^/])(con|prn|aux|nul|com\d|lpt\d)(?= *(\.|/|$))")
@@ -79,6 +79,7 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRoun
     """Fetch the stored rounds of a run ('' for the current one), from round `since` on, oldest
     first. Raises ControlError.
     """
+    # The daemon sends the newest rounds that fit, so the pages go backwards in time.
     pages: list[list[StoredRound]] = []
     before = 0
     while True:
@@ -156,7 +157,7 @@ def to_mlflow(
 
     settings = flat(job)
     for key, value in history.parameters.items():
-        if "." not in key and key in settings:  # a key such as `seed` is in both: keep the job's
+        if "." not in key and key in settings:  # both have a key such as `seed`: keep both
             settings[f"job.{key}"] = settings[key]
         settings[key] = value
     points = list(_points(history.rounds))
@@ -183,8 +184,7 @@ def to_mlflow(
 
 
 def mlflow_names(names: Iterable[str]) -> dict[str, str]:
-    """Map each name to a name that MLflow accepts. The rules of Windows apply on every system,
-    because the MLflow server may run on Windows and store each name as a file.
+    """Map each name to a name that MLflow accepts.
 
     Different names stay different, even if case is ignored. If two names would become equal, the
     one that was valid already stays unchanged, and the other gets a number.
@@ -206,8 +206,9 @@ def mlflow_names(names: Iterable[str]) -> dict[str, str]:
 def _accepted(name: str) -> str:
     """Replace what MLflow would refuse in a name.
 
-    On Windows, MLflow accepts letters, digits and '/_-. '. The name must be a normalized path, and
-    no part of it may end with a space or a dot (mlflow.utils.validation).
+    The server may run on Windows and store each name as a file. It then accepts only letters,
+    digits and '/_-. '. The name must be a normalized path, and no part of it may end with a space
+    or a dot (mlflow.utils.validation).
     """
     accepted = re.sub(r"[^/\w.\- ]", "_", name)[:MAX_NAME]
     is_normal = accepted not in ("", ".") and posixpath.normpath(accepted) == accepted
@@ -218,7 +219,6 @@ def _accepted(name: str) -> str:
 
 
 def _points(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
-    """Yield (round, name, value) for each finite figure of these rounds."""
     for row in rows:
         for name, value in figures(row).items():
             if math.isfinite(value):

@@ -44,9 +44,7 @@ MAX_LEGEND_LINES = 20
 
 
 def write_picture(histories: Sequence[History], path: Path, wanted: Sequence[str]) -> None:
-    """Draw and write the picture, in the format that the file name's ending gives. Raises
-    ControlError.
-    """
+    """Write the picture, in the format of the file's ending. Raises ControlError."""
     figure = draw(histories, wanted)
     try:
         with written(path) as file:
@@ -120,14 +118,11 @@ def _curves(history: History) -> dict[str, dict[int, float]]:
 
 
 def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
-    """Choose which of the stored metrics `names` get a panel. Raises ControlError.
-
-    The user may write a `wanted` metric as it is named in the table of runs, or as in the CSV
-    export.
-    """
+    """Choose which of the stored metrics `names` get a panel. Raises ControlError."""
     names = list(dict.fromkeys(names))
     short = [name.removeprefix(REPORTED) for name in names]
-    # Maps what the user may write to the stored name.
+    # Maps what the user may write to the stored name: that name itself, as in the CSV export, or
+    # the name in the table of runs. If two collide, the later line here wins.
     known = {name: name for name in names}
     known |= {final: name for final, name in OF_TABLE.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
@@ -160,9 +155,7 @@ def _legend_label(label: str) -> str:
 
 
 def _shortened(text: str, length: int) -> str:
-    """Shorten a text by cutting out its middle, because paths and model names often differ at their
-    ends.
-    """
+    """Cut out a text's middle, because paths and model names often differ at their ends."""
     if len(text) <= length:
         return text
     half = length // 2

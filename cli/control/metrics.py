@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     from gossipd.api.runs import DescribedRun
     from gossipd.api.training import MetricsHistory
 
-# A script's metrics are looked for in so many of the last rounds. --watch reads them each time.
+# How many of the last rounds are searched for a script's metrics. --watch fetches them all at each
+# refresh.
 SEARCHED_ROUNDS = 3000
 OMITTED_ROUNDS = "Rounds between these are left out; --since 1 shows consecutive ones."
 
@@ -104,8 +105,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     from cli.control.metric_export import History
 
     listed = run_names.listed_runs(target)
-    # The keys are the runs' ids, with '' for the current run. A value is the run's entry in
-    # `listed`, or None if it has none.
+    # By id, with '' for the current run: the run's entry in `listed`, if it has one.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
         # Leave out a script's run that has not begun: its `row` is None.
@@ -131,6 +131,8 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
 
 def _show(target: Target, arguments: Arguments) -> None:
     params = {"since": arguments.since, "limit": arguments.limit}
+    # A script may report its metrics in only a few rounds. So for a script's run ("has_run_table"),
+    # fetch more rounds than the limit, and select those with metrics.
     selects_rounds = not arguments.json and not arguments.since and arguments.limit > 0
 
     def fetch(run: str) -> MetricsHistory:
@@ -219,7 +221,7 @@ def metrics(answer: MetricsHistory) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     steps = [row.get("steps") for row in answer["history"]]
-    # With rounds by the clock, the number of steps varies. Insert a column for it.
+    # With rounds by the clock, the number of steps varies.
     if any(steps):
         cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
         return table((*head[:2], "STEPS", *head[2:]), cells)
@@ -231,8 +233,8 @@ def _seconds(seconds: float | None) -> str | None:
 
 
 def _reported(row: StoredRound) -> str:
-    """Format the metrics that a training script has reported. If gossipd has computed its full set
-    of metrics, only AUROC is kept of them, because a line has no room for all.
+    """Format a round's further metrics. If they include gossipd's standard set (METRICS), only
+    AUROC is shown of that set, because a line has no room for all.
     """
     figures = row.get("reported") or {}
     has_full_set = "log_loss" in figures
@@ -242,7 +244,9 @@ def _reported(row: StoredRound) -> str:
 
 
 def _mixed(row: StoredRound) -> str:
-    """Format how many partners' models were mixed in a round, as in "3 of 4"."""
+    """Format how many partners' models were mixed in a round, as in "3 of 4". A round without an
+    exchange gets "in 8" if its steps were exchanged in round 8.
+    """
     if later := row.get("exchange_round"):
         return f"in {later}"
     mixed = row.get("mixed")  # missing in rounds that an older version stored
@@ -257,7 +261,7 @@ def _export(target: Target, arguments: Arguments) -> None:
     from cli.control import metric_export
 
     with elapsed("writing"):
-        # The CSV of one run needs no label, so no list of runs.
+        # The CSV of one run has no label, so the list of runs need not be fetched.
         if arguments.csv and _is_one_run(arguments):
             run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
             chosen = [metric_export.History(run, "", None)]
@@ -285,7 +289,6 @@ def _export(target: Target, arguments: Arguments) -> None:
 
 
 def _write(target: Target, arguments: Arguments, histories: list[History]) -> None:
-    """Write the runs as CSV, as a picture, for TensorBoard or to MLflow, and say where they are."""
     from cli.control import metric_export, metric_plot
 
     is_one = _is_one_run(arguments)

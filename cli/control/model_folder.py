@@ -32,7 +32,7 @@ def export_folder(target: Target, folder: Path, *, overwrite: bool, **params: An
     """Fetch the model's files from the daemon, and put them into `folder`. Raises ControlError.
 
     `params` go to the API's method `model.export_folder`. Returns that method's result, plus the
-    `path` and, under `replaced`, the names of files that had other contents.
+    keys `path` and, if any file was replaced, `replaced`.
     """
     folder = folder.absolute()
     is_new = not folder.exists()
@@ -52,9 +52,7 @@ def export_folder(target: Target, folder: Path, *, overwrite: bool, **params: An
 
 
 def _move(arrived: Path, folder: Path, *, overwrite: bool) -> list[str]:
-    """Move the files from the folder `arrived` into `folder`. Returns the names of the files that
-    were replaced by other contents. Raises OSError, ControlError.
-    """
+    """Move the files, and return the names of those that `folder` had with other contents."""
     names = sorted(path.name for path in arrived.iterdir() if path.name != RESULT)
     there = [name for name in names if os.path.lexists(folder / name)]
     if inner := [name for name in there if (folder / name).is_dir()]:
@@ -75,5 +73,4 @@ def _move(arrived: Path, folder: Path, *, overwrite: bool) -> list[str]:
 
 
 def _in_the_way(message: str) -> ControlError:
-    """Build the error for an existing file that prevents the export."""
     return ControlError(REFUSED, f"nothing was written: {message}", {"kind": "bad_path"})

@@ -168,7 +168,6 @@ def _write_model(target: Target, arguments: Arguments) -> None:
     `arguments.own` is set by --home and --alone, which export a model that is trained on this
     peer's own data, instead of the network's model.
     """
-    # The API's parameters that say which model is exported.
     which_model = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
         which_model["last_complete"] = True
@@ -182,7 +181,6 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         _check_replaceable(file)
 
     def ask() -> Any:
-        """Let the daemon export the model, and return the answer that is printed."""
         if is_folder(arguments.file):  # a child process builds the folder, which is slow
             folder_target = long_timeout_target._replace(
                 timeout_s=arguments.timeout or MAX_TIMEOUT_S
@@ -198,7 +196,6 @@ def _write_model(target: Target, arguments: Arguments) -> None:
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")
-    # The export is done. Add advice and warnings on standard error.
     if not arguments.json and (advice := _how_to_load(file)):
         print(f"gossipctl: {advice}", file=sys.stderr)
     if not chosen_run(arguments):
@@ -236,11 +233,11 @@ def _check_replaceable(file: Path) -> None:
 
 
 def _how_to_load(file: Path) -> str:
-    """Return advice on loading an exported file whose name suggests another format than it has,
-    such as model.pt. Return '' for any other file.
+    """Return advice on loading an exported file if its name misleads, and otherwise ''.
+
+    A name such as model.pt suggests `torch.load`. A name without an ending, or an adapter's name,
+    suggests Hugging Face's `from_pretrained`.
     """
-    # Two kinds of names mislead: names for `torch.load`, and names that suggest a folder or an
-    # adapter for Hugging Face's `from_pretrained`.
     is_for_pickle = file.suffix.lower() in PICKLE_ENDINGS
     is_for_library = not file.suffix or file.name == "adapter_model.safetensors"
     if not (is_for_pickle or is_for_library) or not file.is_file():
@@ -379,7 +376,6 @@ def deleted(answer: DeletedRuns) -> str:
 
 def _ranges(numbers: list[int]) -> str:
     """Write sorted numbers as '1 to 4, 7'."""
-    # A range begins at a number without a predecessor, and ends at a number without a successor.
     firsts = [number for number in numbers if number - 1 not in numbers]
     lasts = [number for number in numbers if number + 1 not in numbers]
     spans = zip(firsts, lasts, strict=True)

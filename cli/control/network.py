@@ -27,8 +27,7 @@ if TYPE_CHECKING:
         TakenOver,
     )
 
-# The default validity of a ticket.
-TTL_S = 3600.0
+TTL_S = 3600.0  # the default validity of a ticket
 RETRY_S = 5.0  # between attempts to join; a relay allows this rate for one address
 
 
@@ -139,7 +138,8 @@ def _join_when_online(target: Target, address: str) -> JoinedNetwork:
             return call(target, "overlay.join", {"address": address})
         except ControlError as error:
             data = error.data if isinstance(error.data, dict) else {}
-            # The relay may restart while this command waits.
+            # "away" comes from a member or relay that cannot reach the issuer. Once this command
+            # waits, it also goes on if that relay is unreachable, because it may be restarting.
             is_interrupted = has_warned and data.get("outcome") == "unreachable"
             if data.get("why") != "away" and not is_interrupted:
                 raise
@@ -229,7 +229,6 @@ def listed(answer: list[ListedTicket]) -> str:
 
 
 def _admits(ticket: ListedTicket | NewTicket) -> str:
-    """Describe as what a ticket admits its user: the role, and the site if there is one."""
     return str(ticket["role"]) + (f" for {ticket['site']}" if ticket.get("site") else "")
 
 

@@ -59,7 +59,8 @@ def _global_flags_first(words: Iterable[str], with_value: Collection[str]) -> li
     rest: list[str] = []
     remaining = iter(words)
     for word in remaining:
-        # `gossipctl compare SCRIPT …` passes everything after the script's name to the script.
+        # `gossipctl compare SCRIPT …` passes everything after the script's name to the script. That
+        # name is the first word after "compare" that is neither a flag nor a flag's value.
         is_value = bool(rest) and rest[-1].startswith("--") and "=" not in rest[-1]
         is_script = rest[:1] == ["compare"] and not word.startswith("-") and not is_value
         if word == "--" or is_script:

@@ -1,6 +1,8 @@
 """The command `gossipctl privacy`, which shows what neighbours can learn about this peer's records.
 
-The daemon counts ε for each run, and the owner may limit it over all jobs.
+It shows two things. The *meter* attacks this peer's own messages: given a training record and a
+held-out one, it guesses which is which (membership inference). And for private jobs, the daemon
+counts ε for each run, which the owner may limit over all jobs.
 """
 
 from __future__ import annotations
@@ -161,7 +163,7 @@ def privacy(answer: SpentPrivacy) -> str:
     """Format the answer of `gossipctl privacy`: the meter's result, and the limits."""
     sums = answer.get("sums")
     meter = answer["meter"]
-    # The wording for secure aggregation fits only if the meter's result is from the current run.
+    # Use the wording for secure aggregation, unless the meter's result is from an earlier run.
     is_summed = bool(sums) and (meter is None or meter.get("run") == answer["run"])
     return "\n\n".join([_meter(meter, is_summed), pairs([*_limits(answer), *secure_sums(sums)])])
 
@@ -180,13 +182,10 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
 
 
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
-    """Describe the meter's result. `is_summed` says that the job uses secure aggregation."""
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
-    # The meter's score is the fraction of pairs in which the attack picks the training record.
     right = 100 * meter["right"]
-    # Two standard errors, in percent.
-    error = 200 * meter["error"]
+    error = 200 * meter["error"]  # two standard errors, in percent
     seen = meter["messages"]
     others = meter["others"]
     who = "If a neighbour"
@@ -212,15 +211,14 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     if failed := answer.get("failed_epsilon"):
         wrapped = textwrap.wrap(f"{failed}; see gossipctl doctor", WIDTH, break_on_hyphens=False)
         lines += [("" if place else "ATTENTION", line) for place, line in enumerate(wrapped)]
-    # The line for this job.
     if job is None or job["mechanism"] == "none":
         what = "the sums tell" if answer.get("sums") else "neighbours can learn"
         lines.append(("job", f"no private training: nothing limits what {what}"))
     else:
         limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
         spent = answer["spent_by_job"]
-        # "Declared" ε was spent besides the counted steps, as the owner has said, for example after
-        # a restore from a backup.
+        # The owner *declares* an ε that the daemon could not count, for example what was spent
+        # after the backup from which it was restored.
         declared = answer["declared_by_run"].get(answer["run"] or "", 0.0)
         spent_text = _spent(None if spent is None else spent + declared)
         if answer["declared_by_script"]:
@@ -228,8 +226,7 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
         lines.append(("job", f"{limit}; {spent_text}"))
         if causes := not_counted(answer):
             lines.append(("not counted", causes))
-    # The line for all jobs together. An ε of 0 means that the owner has set no limit.
-    if owner["epsilon"]:
+    if owner["epsilon"]:  # 0 means no limit
         limit = f"ε ≤ {owner['epsilon']:g} at δ = {owner['delta']:g}"
         spent = _spent_by_all_jobs(answer)
         is_over = spent is not None and spent > owner["epsilon"]
@@ -242,7 +239,6 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
 
 
 def _spent_by_all_jobs(answer: SpentPrivacy) -> float | None:
-    """Add the declared ε to that of the counted steps. None if the latter is not known."""
     return None if answer["spent"] is None else answer["spent"] + answer["declared"]
 
 
@@ -297,7 +293,6 @@ def sent(answer: SentList) -> str:
 
 
 def _plan(target: Target, arguments: Arguments) -> None:
-    # For each flag: its name, the number that its value must stay below, and the rule in words.
     for name, upper_bound, rule in (
         ("records", math.inf, "1 or more"),
         ("epsilon", math.inf, "a number above 0, such as 3"),

@@ -44,8 +44,8 @@ def listed_runs(target: Target) -> list[DescribedRun]:
 def runs_named(runs: Sequence[DescribedRun], word: str) -> list[DescribedRun]:
     """Return the runs whose name or number is `word`.
 
-    For a script's run, users type its `row`. For other runs, they type the key `number`, which is
-    the version of the job.
+    If there are runs of scripts, the number is the `row`. Otherwise it is the key `number`, which
+    is the version of the job.
     """
     has_row_numbers = any("row" in run for run in runs)
     named = []
@@ -71,7 +71,6 @@ def find_run(runs: Sequence[DescribedRun], word: str) -> DescribedRun | None:
     if not named:
         message = f"no run has the number or name {word[:100]!r}; gossipctl job runs shows them"
         raise ControlError(REFUSED, message, {"kind": "unknown_run"})
-    # List the newest of these runs, so that the user can choose one.
     choices = [f"{label} ({run['run']})" for run, label in zip(named, labels(named), strict=True)]
     if len(choices) > MAX_CHOICES:
         choices[:-MAX_CHOICES] = [f"{len(choices) - MAX_CHOICES} earlier ones: gossipctl job runs"]
@@ -86,10 +85,7 @@ def run_id(target: Target, word: str) -> str:
 
 
 def finding_run(command: Command) -> Command:
-    """Wrap a command that has the optional argument RUN, so that the command always gets a run's
-    id, even if the user has typed a number or a name. `takes_run` in `cli.control.command` declares
-    that argument, and stores it as `arguments.earlier`.
-    """
+    """Wrap a command, so that its argument RUN (`command.takes_run`) is converted to an id."""
 
     @functools.wraps(command)
     def with_id(target: Target, arguments: argparse.Namespace) -> None:
@@ -103,8 +99,7 @@ def finding_run(command: Command) -> Command:
 def differing_settings(runs: Sequence[DescribedRun]) -> dict[str, list[Any]]:
     """Return the config keys and job settings in which the runs differ, with each run's value.
 
-    The value is None where a run lacks the key. Config keys come first. They contain no dot, while
-    every job setting gets one (see `settings_of`).
+    The value is None where a run lacks the key. Config keys, which have no dot, come first.
     """
     tables = [settings_of(run) for run in runs]
     keys = sorted({key for table in tables for key in table}, key=lambda key: ("." in key, key))

@@ -20,8 +20,7 @@ if TYPE_CHECKING:
 TRAIN_LOSS = "train_loss"
 # gossipd computes many metrics from a script's outputs. The table has room only for these.
 MAIN_METRICS = ("auroc", "r2", "c_index")
-# This sign follows the state of a run that has warnings.
-WARNING_SIGN = "*"
+WARNING_SIGN = "*"  # after the state of a run that has warnings
 EARLIER = "~"  # before a metric whose value is from an earlier round than the last
 EARLIER_NOTE = f"{EARLIER} the script has not reported this metric for the last round"
 MAX_NOTES = 5  # the most notes on incomplete runs
@@ -42,9 +41,7 @@ def run_table(runs: Sequence[DescribedRun]) -> str:
 
 
 def _table(runs: Sequence[DescribedRun]) -> str:
-    """Format the table of runs. Each column is a title and one value for each run. A column is left
-    out if it would tell nothing.
-    """
+    """Format the table, without the columns that would tell nothing."""
     columns: list[tuple[str, Sequence[Any]]] = [("RUN", [run["row"] for run in runs])]
     experiments = [run["experiment"] for run in runs]
     # Experiments are worth a column only if there are several, and one has several runs.
@@ -101,7 +98,6 @@ def _scoring_owners(run: DescribedRun) -> str | None:
 
 
 def _metric(run: DescribedRun, name: str) -> str | None:
-    """Format one metric of a run, with a sign if the value is not from the last round."""
     cell = number(run["metrics"].get(name))
     return f"{EARLIER}{cell}" if name in run.get("earlier_metrics", ()) else cell
 
@@ -145,8 +141,8 @@ def _shown_metrics(runs: Sequence[DescribedRun]) -> list[str]:
 
 
 def main_metrics(names: Iterable[str]) -> list[str]:
-    """Select the metrics to show. If the names include gossipd's full set of computed metrics, keep
-    only MAIN_METRICS and the script's own metrics. Otherwise keep all.
+    """Select the metrics to show. If gossipd has computed its standard set (METRICS), only
+    MAIN_METRICS are kept of that set. A script's own metrics are all kept.
     """
     names = list(names)
     # These two metrics show that gossipd has computed the set; a script would hardly report both.
@@ -156,9 +152,7 @@ def main_metrics(names: Iterable[str]) -> list[str]:
 
 
 def _notes(runs: Sequence[DescribedRun]) -> list[str]:
-    """Return the lines below the table: the records behind the metrics, the meaning of each sign,
-    the incomplete runs, and commands for more details.
-    """
+    """Return the lines below the table."""
     notes = []
     counts = [run["records"] for run in runs if run["records"]]
     if counts:

@@ -72,7 +72,6 @@ def add_run_actions(group: Commands) -> None:
 
 
 def _runs(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl job runs`: list all runs, or show each owner's results in the chosen run."""
     if arguments.chosen is None:
         shows("job.runs", runs)(target, arguments)
     elif (run := find_run(listed_runs(target), arguments.chosen)) is not None:
@@ -83,12 +82,10 @@ def _runs(target: Target, arguments: Arguments) -> None:
 
 
 def _begin(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl job begin`."""
     present(lambda: call(target, "job.begin", {"without": arguments.without}), begun, arguments)
 
 
 def _repeat(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl job repeat`."""
     params = {"continues": arguments.continues, "without": arguments.without}
     if arguments.add:
         params["add"] = arguments.add
@@ -103,8 +100,7 @@ def runs(answer: DescribedRuns) -> str:
     others = [run for run in answer["runs"] if "row" not in run]
     if not of_scripts:
         return "\n\n".join(_run(run, run["number"]) for run in others) or "there is no job yet"
-    # A run has a number and an id (the key "run"). The table uses the numbers, so here the other
-    # runs are named by their ids.
+    # Beside the table, a number means one of its rows. So the other runs are named by their ids.
     return "\n\n".join([*(_run(run, run["run"]) for run in others), run_table(of_scripts[::-1])])
 
 
@@ -147,7 +143,6 @@ def repeated(answer: RepeatedJob) -> str:
     trains = "" if answer.get("closed") else "it trains if its owner approves, and "
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
-    # Suggest dropping the sites that are away, but only if enough sites would remain.
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
@@ -173,7 +168,7 @@ def _next_steps(answer: ResubmittedJob) -> list[str]:
 
 def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
     """Return (name, text) lines for a status: one for all sites that are ready, and one for each
-    other site, with the reason.
+    other site or member, with its state.
     """
     if not study_roster:
         return []
@@ -186,9 +181,8 @@ def roster(study_roster: Roster | None) -> list[tuple[str, str]]:
         text = f"{site['name']}: {site['state']}"
         if site["detail"]:
             text += f" ({site['detail']})"
-        # The run waits for a site that is "expected", and begins without any other site.
+        # "expected" means that the run waits for this site.
         rows.append(("missing" if site["expected"] else "begins without", text))
-    # Last come the members that are not on the roster.
     for other in study_roster.get("others", ()):
         state = "trains too" if other["state"] == "ready" else other["state"]
         rows.append(("not on the roster", f"{other['name']}: {state}"))

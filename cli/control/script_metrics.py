@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from gossipd.api.metrics import StoredRound
     from gossipd.api.runs import DescribedRun
 
-# A Trainer logs these beside its results. They are worth a curve, but say nothing of the model.
+# The Trainer of transformers logs these. They are worth a curve, but say nothing of the model.
 PROGRESS = ("epoch", "grad_norm", "learning_rate")
 
 
 def result_names(names: Iterable[str]) -> list[str]:
-    """Select the metrics that sum a run up: no speeds, and no signs of a Trainer's progress."""
+    """Select the metrics that describe the model, without a Trainer's speeds and PROGRESS."""
     return [
         name
         for name in main_metrics(names)
@@ -31,8 +31,7 @@ def result_names(names: Iterable[str]) -> list[str]:
 
 
 def own_metrics(row: StoredRound) -> dict[str, float | None]:
-    """Return what `evaluate` and `peer.report` gave in a round. None is a value that is not
-    finite."""
+    """Return what `evaluate` and `peer.report` gave in a round, with None for NaN or infinity."""
     reported = row.get("reported") or {}
     metrics = {name: reported[name] for name in main_metrics(reported)}
     for name, value in (("accuracy", row.get("accuracy_after")), ("loss", row.get("test_loss"))):
@@ -48,7 +47,9 @@ def rounds_with_metrics(history: Sequence[StoredRound], limit: int) -> list[Stor
     if not any(own_metrics(row) for row in history):
         return list(history[-limit:])
     newer_values = Counter[str]()
-    ranks = {len(history) - 1: 0}  # by place in the history; the lowest are chosen
+    # A round's rank is 0 if it has the newest value of some metric, 1 if it has a second newest,
+    # and so on. The keys are places in the history, and the lowest ranks are chosen.
+    ranks = {len(history) - 1: 0}
     for place in reversed(range(len(history))):
         if names := list(own_metrics(history[place])):
             ranks[place] = min(newer_values[name] for name in names)
@@ -58,7 +59,7 @@ def rounds_with_metrics(history: Sequence[StoredRound], limit: int) -> list[Stor
 
 
 def final_line(run: DescribedRun) -> str:
-    """Format the final metrics of a run, with the doubts about them; '' if it has none."""
+    """Format the final metrics of a run, with its warnings; '' if it has none."""
     metrics = run.get("metrics")
     if not metrics:
         return ""

@@ -59,7 +59,6 @@ def add_commands(commands: Commands) -> None:
 
 
 def _doctor(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl doctor`, and exit with code 1 if it has found a problem."""
     last_findings: list[DoctorFinding] = []
 
     def ask() -> Diagnosis:
@@ -129,7 +128,7 @@ def _base(base: BaseArrival | None) -> str | None:
 
 
 def _sums(sums: SecureSums | None) -> list[tuple[str, str | None]]:
-    """Return the lines on secure aggregation: its last sum, its failures, and what it hides."""
+    """Return the lines on secure aggregation."""
     if not sums:
         return []
     last = f"{', '.join(sums['last_group'])}; {sums['counting']} of them count"
@@ -147,7 +146,6 @@ def _others(names: list[str]) -> str | None:
 
 
 def _headline(headline: StatusHeadline | None) -> str:
-    """Format the sentence that sums up the peer's state, in colour, and the advice below it."""
     if headline is None:
         return ""
     sentence = painted(headline["sentence"], headline["tone"])
@@ -177,7 +175,6 @@ def _speed(bytes_s: float | None) -> str:
 
 
 def _links(answer: NodeStatus) -> str:
-    """Format the number of links to neighbours, and how many of the wanted links are missing."""
     missing = len(set(answer["wanted"]) - set(answer["neighbours"]))
     return f"{len(answer['neighbours'])}" + (f" ({missing} missing)" if missing else "")
 
@@ -190,7 +187,6 @@ def _passed_on(relayed: RelayedTraffic | None) -> str | None:
 
 
 def _role(answer: NodeStatus) -> str | None:
-    """Describe this peer's role in the network, and how long its certificate is valid."""
     if answer["revoked"] is not None:
         return f"REVOKED: {answer['revoked']}; to rejoin, use a new ticket"
     if answer["role"] is None or answer["certificate_expires_at"] is None:

@@ -1,6 +1,6 @@
 """The commands about this peer's training: `gossipctl train`, block, unblock, allow and disallow.
 
-Most functions here format one line of the status.
+Most functions here format one line of the status; a line whose value is None is left out.
 """
 
 from __future__ import annotations
@@ -100,8 +100,6 @@ def allowed(answer: AllowedNames) -> str:
 
 def status(answer: TrainStatus) -> str:
     """Format the answer of `gossipctl train status`."""
-    # The output has up to five blocks: this peer's progress, its models' figures, the neighbours,
-    # each site's share of the average, and the peers with problems.
     rows = [
         (peer[:SHORT], neighbour["state"], neighbour["round"], neighbour["samples"] or None,
          _influence(neighbour.get("influence")))
@@ -125,9 +123,7 @@ def _share(site: SiteShare) -> tuple[str, str, str | None]:
 
 
 def progress(train: TrainProgress) -> list[tuple[str, Any]]:
-    """Return (name, value) lines with the training's state, warnings, round and newest figures. The
-    value is None for a line that does not apply.
-    """
+    """Return (name, value) lines with the training's state, warnings, round and newest figures."""
     train = with_defaults(train, LATER_KEY_DEFAULTS)
     state = train["state"] + (f" ({train['reason']})" if train["reason"] else "")
     return [
@@ -160,7 +156,6 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _untrained_parts(train: TrainProgress) -> str | None:
-    """Name the parts of the data set that no peer trains."""
     ranges = train.get("untrained_parts")  # older daemons lack the key
     if not ranges:
         return None
@@ -174,15 +169,12 @@ def _round_time(train: TrainProgress) -> str | None:
     if not train["round_s"]:
         return None
     time = train.get("time")
-    # With a plan, one exchange covers several of the job's rounds.
+    # With a plan, "round_s" is the time of a whole turn, which spans several of the job's rounds.
     rounds = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
     return f"{train['round_s'] / rounds:.3f} s"
 
 
 def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
-    """Return lines on how the time is used: its share in training steps, the traffic, the plan, and
-    what limits the speed.
-    """
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
@@ -199,7 +191,6 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
 
 
 def _waiting(waiting: Waiting | None) -> str | None:
-    """Describe how much of its time the peer waits, for whom, and what would help."""
     if not waiting or not waiting["share"]:
         return None
     text = f"{100 * waiting['share']:.0f} % of the last rounds"
@@ -219,7 +210,6 @@ def _last(train: TrainProgress) -> list[tuple[str, Any]]:
     before = percent(train["accuracy_before"])
     after = percent(train["accuracy_after"])
     is_mixing = train["state"] == State.TRAINING and before and after
-    # The script's own metrics, without the standard metrics that gossipd knows.
     own_metrics = {name: v for name, v in (train["reported"] or {}).items() if name not in METRICS}
     return [
         ("last model", f"round {last['round']}: {last['text']}" if last else None),
@@ -243,8 +233,7 @@ def _all_figures(train: TrainProgress) -> str:
     """Format a table of the figures of the last and the best model. Beside each model is the
     constant answer on the same records.
     """
-    # Each column has a title, its values by metric, and the model that it belongs to. Each model
-    # has two columns, so the models' own figures are in `columns[::2]`.
+    # Each column is (title, values by metric, model). `columns[::2]` skips the constant answers.
     columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
     for which, model in (("last", train.get("last")), ("best", train.get("best"))):
         if model and model.get("constant"):
@@ -252,8 +241,6 @@ def _all_figures(train: TrainProgress) -> str:
             columns.append(("CONSTANT", model["constant"], model))
     if not columns:
         return ""
-    # One row for each metric, the main metric first. The first model supplies the unit, and the
-    # name of the positive class (`event`).
     _, _, first = columns[0]
     model_names = (name for _, figures, _ in columns[::2] for name in figures)
     names = dict.fromkeys([first["main"], *model_names])
@@ -297,8 +284,8 @@ def _best(train: TrainProgress) -> str | None:
         return f"none is chosen: {train['not_chosen']}" if train.get("not_chosen") else None
     loss = number(best["test_loss"])
     figure = percent(best["accuracy"]) or (f"loss {loss}" if loss else "no figure")
-    # Older daemons do not send `by`, the metric that has chosen the model, so infer it. Without a
-    # score, they always choose by the loss. A score that is the negated loss means the same.
+    # "by" is the metric by which the model was chosen. Older daemons do not send it. They have
+    # chosen by the loss if they send no score, or a score that is the negated loss.
     score = best.get("score")
     is_by_loss = score is None or -score == best["test_loss"]
     by = best.get("by", "loss" if is_by_loss else "training.best_by")
@@ -321,7 +308,7 @@ def _merge(train: TrainProgress) -> str | None:
 
 
 def _influence(influence: Influence | None) -> str:
-    """Describe how a neighbour's model changes this peer's loss on held-out data."""
+    """Describe how much a neighbour's model helps this peer on its held-out records."""
     if influence is None or influence["gain"] is None or not influence["error"]:
         return ""
     change = f"{100 * influence['gain']:+.1f} ± {100 * influence['error']:.1f} %"

@@ -5,8 +5,9 @@ A condition is a state of training, a round, a number of members, or a study's a
 Rules kept here:
 - it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
   POLL_S may be missed;
-- it gives up when the run has ended or failed before they hold. It goes on through a pause, a stop
-  and a missing approval, which an owner can end at any time;
+- it gives up at an *obstacle*, which means that a condition will never hold, as when the run has
+  ended or failed. A pause, a stop and a missing approval are none: an owner can end them at any
+  time;
 - standard error says what it waits for, so that a log shows why it hangs.
 """
 
@@ -44,7 +45,7 @@ class Unmet:
 
     # What is waited for, such as "3 members (now 2)".
     text: str
-    # Why waiting will not help, such as a failed training; empty if it may.
+    # Why waiting will not help; empty if it may.
     obstacle: Message = NO_MESSAGE
 
 
@@ -88,13 +89,14 @@ def _wait(target: Target, arguments: Arguments) -> None:
     began = time.monotonic()
     deadline = began + (arguments.timeout or math.inf)
     settle_s = math.inf if arguments.keep_waiting else SETTLE_S
-    # Until this time, a daemon that does not answer is no error: it may still be starting.
+    # Until this time, an unreachable daemon is no error. At first it may still be starting. After
+    # it has answered once, it may be unreachable for only `settle_s`.
     answer_due = began + max(target.timeout_s, settle_s)
-    # The last time at which there was no obstacle.
-    unobstructed_at = began
+    unobstructed_at = began  # the last time at which there was no obstacle
     note_due = began + NOTE_S
     last_note = ""
     while True:
+        # A call ends at the deadline, but gets SETTLE_S even if less time is left.
         call_s = min(target.timeout_s, max(deadline - time.monotonic(), SETTLE_S))
         bounded = target._replace(timeout_s=call_s)
         try:
@@ -149,7 +151,8 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
         unmet.append(Unmet(text, _end_of_training(status)))
     if arguments.round and train["round"] < arguments.round:
         obstacle = _end_of_training(status)
-        # Before it trains, a script may still fit the job to another number of rounds.
+        # Too few rounds are an obstacle only during the training. Before it, a script may still
+        # change their number.
         if train["state"] == State.TRAINING and 0 < train["rounds"] < arguments.round:
             obstacle = Message(
                 f"the job has {train['rounds']} rounds", Remedy("use --state finished", page="")
@@ -195,7 +198,6 @@ def _end_of_training(status: NodeStatus) -> Message:
 
 
 def _revocation(status: NodeStatus) -> Message:
-    """Return a message if this peer was excluded from the network, and otherwise an empty one."""
     if not status.get("revoked"):
         return NO_MESSAGE
     return Message(f"this peer was revoked ({status['revoked']})", "ask for a new ticket")
