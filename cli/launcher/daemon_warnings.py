@@ -22,7 +22,8 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
     if kind in SELF_EXPLAINING and reason:
         return reason
     declared = WARNINGS[kind]
-    # The type of the event's data describes it: by its `Annotated` text, or else by its docstring.
+    # `declared` is the type of the event's data. Its `Annotated` text, or else its docstring, is a
+    # sentence that describes the event.
     description = str(get_args(declared)[1] if get_args(declared) else declared.__doc__)
     finding = description[0].lower() + description[1:].removesuffix(".")
     if subject := name or data.get("address") or data.get("from"):
@@ -31,10 +32,10 @@ def warning_of(kind: str, data: Mapping[str, Any], name: str = "") -> str:
 
 
 def logged_warnings(warnings: Iterable[LogWarning], *, with_events: bool) -> list[str]:
-    """Put the warnings of a log in words.
+    """Return a sentence for each warning of a log.
 
-    Logged events are included only if `with_events` is set. The control API has more details about
-    them, so the log is needed for events only when the API does not answer.
+    Some of these warnings are events, about which the control API has more details. They are left
+    out unless `with_events` is set, which is for times when the API does not answer.
     """
     sentences = []
     for warning in warnings:

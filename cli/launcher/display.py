@@ -1,4 +1,4 @@
-"""Write the messages and the progress of a launcher to the standard error output.
+"""Writes the messages and the progress of a launcher to the standard error output.
 
 On a terminal, the progress is a bar in the last row. Any other output gets a plain line from time
 to time. All text is escaped here, because names and reasons come from other peers.
@@ -18,13 +18,11 @@ from gossipd.printable import printable, printable_lines, unescaped
 from gossipd.system.status_line import StatusLine, open_status_line
 
 BAR_WIDTH = 16
-# Without a terminal, one line is printed for each tenth of a run's rounds (STAGES), with at least
-# MIN_PAUSE_S between lines. A wait that has lasted MIN_PAUSE_S also gets a line, once for each kind
-# of wait in each tenth. If nothing changes, a line after MAX_PAUSE_S shows that a long run is still
-# alive.
+# Without a terminal, a run's rounds are divided into stages. Each stage gets one line for its
+# training, and one for each kind of wait.
 STAGES = 10
-MIN_PAUSE_S = 10.0
-MAX_PAUSE_S = 1800.0
+MIN_PAUSE_S = 10.0  # the least time between two lines, and the shortest wait that gets one
+MAX_PAUSE_S = 1800.0  # a line is repeated after this time, to show that a long run is still alive
 # A warning that repeats is shown again after this time, as in the daemon's log.
 REPEAT_S = 600.0
 
@@ -33,8 +31,7 @@ REPEAT_S = 600.0
 class Progress:
     """How far a training run has come."""
 
-    # The run's name.
-    run: str = ""
+    run: str = ""  # its name
     # The completed fraction, from 0 to 1; None before the first round.
     fraction: float | None = None
     # Numbers as text, such as the round and the loss.
@@ -63,7 +60,7 @@ class Display:
         self._clock = clock
         self._warned_at: dict[str, float] = {}
         self._printed_at = clock()
-        self._stage = ("", 0)  # the run's name, and which tenth of it is under way
+        self._stage = ("", 0)  # the run's name, and the number of its current stage
         self._printed_waits: set[str] = set()  # in this stage; '' stands for training
         self._wait = ""
         self._wait_began_at = clock()
@@ -91,7 +88,7 @@ class Display:
             self._line.show(printable(progress.text(with_bar=True)))
             return
         now = self._clock()
-        # Without times, so a countdown is one wait.
+        # Remove times such as "30 s" from the text, so that a countdown remains the same wait.
         wait = re.sub(r"\d+ (s|min)\b", "", progress.wait)
         if wait != self._wait:
             self._wait = wait
@@ -111,7 +108,7 @@ class Display:
 
 @contextlib.contextmanager
 def open_display(program: str) -> Iterator[Display]:
-    """Return the display, and remove its bar at the end of the block."""
+    """Yield the display, and remove its bar at the end of the block."""
     with contextlib.ExitStack() as stack:
         # An output that was closed at the program's start is None.
         stream = unescaped(sys.stderr) or stack.enter_context(

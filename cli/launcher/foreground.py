@@ -2,8 +2,10 @@
 
 Schedulers differ in whom they signal. Kubernetes signals only the launcher, and Slurm with cgroups
 only the batch shell. Slurm without cgroups and systemd signal all processes of the batch job.
-Windows has no such signals. So the launcher starts an idle child process, the *witness*: if a
-signal kills it, that signal was sent to all processes, and so to the script too.
+Windows has no such signals.
+
+To learn whether a signal has reached the script too, the launcher starts an idle child process, the
+*witness*. If the signal kills the witness, it was sent to all processes.
 
 Rules kept here:
 - a handler only notes its signal, so none interrupts the start or the stop of a process;
@@ -57,11 +59,11 @@ PATH_VARIABLES = ("GOSSIPD_DATA_DIR", "GOSSIPD_TOKEN_FILE", "GOSSIPD_CA_FILE")
 class Launcher:
     """What a command needs to run a script in the foreground."""
 
-    # The signals that the launcher has received, except `interrupts`. Handlers append to this list.
+    # The signals that the launcher has received. Handlers append to this list.
     signals: list[int]
     display: Display
     watchdog: Watchdog
-    # Each Ctrl-C that was meant for the script.
+    # Each Ctrl-C that came while the script ran. It is moved here from `signals`.
     interrupts: list[int] = field(default_factory=list)
 
 
@@ -99,8 +101,7 @@ def run_command(
 ) -> int:
     """Run a script for the daemon at `socket`. Returns its exit code; 128 + n if signal n ended it.
 
-    `flags` holds the environment variables for --set and --fresh. A Ctrl-C while the script runs is
-    moved from `launcher.signals` to `launcher.interrupts`.
+    `flags` holds the environment variables for --set and --fresh.
     """
     signals = launcher.signals
     display = launcher.display
@@ -118,6 +119,7 @@ def run_command(
     for name in PATH_VARIABLES:
         if path := environment.get(name):
             environment[name] = str(Path(os.path.expanduser(path)).absolute())
+    # The marker's path is unique, so this variable identifies the script's processes.
     watchdog.add_variable(MARKER, str(marker))
     try:
         script = processes.start(command, env=environment)
@@ -149,8 +151,8 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
                 launcher.interrupts.append(signal.SIGINT)
             elif handled < len(signals):
                 has_received = _has_received(script, signals[handled], witness)
-                # The marker must not appear earlier, or the script could finish before its signal
-                # handler has run.
+                # The marker must come after the wait in `_has_received`. A script that sees it
+                # stops waiting for its peers, and could finish before its signal handler has run.
                 _mark(marker, launcher.display)
                 if not has_received:
                     script.send_signal(signals[handled])

@@ -6,7 +6,6 @@ from daemon.job.life import State
 from gossipd.client import ControlError
 from gossipd.daemon import Daemon
 
-# The states of a peer whose run is not finished.
 UNDER_WAY = (
     State.STARTING,
     State.BOOTSTRAPPING,
@@ -18,7 +17,7 @@ UNDER_WAY = (
 
 
 def after_interrupt(daemon: Daemon, *, is_fresh: bool, keeps_daemon: bool) -> str:
-    """Return the message, or '' if this peer or all its partners have no unfinished run.
+    """Return the message if this peer and some neighbour are within a run, and otherwise ''.
 
     `is_fresh` says that the command had the flag --fresh. `keeps_daemon` says that the daemon keeps
     running after the command.

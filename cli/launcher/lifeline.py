@@ -5,9 +5,10 @@ lock however its process ends. So the daemon waits for the launcher's lock, and 
 soon as it gets it. The locks also tell the next launcher whether it can use a running daemon, or
 must wait for the end of an *orphan*, a daemon whose launcher was killed.
 
-The launcher's lock is exclusive, so there is only one launcher. Processes that only wait for it or
-test it ask for a shared lock, so that they do not take each other for a launcher. The daemon's lock
-is shared, so a test for it must ask for an exclusive one.
+A process tests a lock by taking it for a moment, in a mode that conflicts with the holder's:
+- the launcher's lock is exclusive, so there is only one launcher. Tests and waits use the shared
+  mode, so that one does not mistake another for a launcher;
+- the daemon's lock is shared, so tests use the exclusive mode.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def as_daemon(data_dir: Path, target: Target) -> Iterator[None]:
 
     def stop_after_launcher() -> None:
         with _locked(data_dir / LAUNCHER_LOCK, shared=True, wait=True):
-            pass
+            pass  # the lock was free, so the launcher has ended
         if not ask_to_stop(os.getpid(), target):
             stop_this_process()
 

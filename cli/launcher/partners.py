@@ -1,13 +1,4 @@
-"""Notices from each round's metrics when a partner joins or leaves a run. It does no I/O.
-
-A peer sees only its neighbours, and the topology may give it different partners in each round. So:
-
-- a new partner counts as having joined only if the round had at least as many partners as this peer
-  has met so far. Otherwise the partners may just rotate, and the new one may have trained with
-  others all the time;
-- a partner counts as having left only if its state or its departure from the network says so, and
-  the run continues without it.
-"""
+"""Detects from each round's metrics when a partner joins or leaves a run."""
 
 from __future__ import annotations
 
@@ -32,14 +23,18 @@ class Partners:
         peers = [*(metrics.get("weights") or ()), *(metrics.get("exchanged") or ())]
         new_peers = sorted(set(peers) - set(self._last_rounds))
         self._last_rounds |= dict.fromkeys(peers, self.round)
+        # A topology may rotate the partners, so a peer that is new here may have trained with
+        # others all the time. It counts as having joined only if this round had room for all
+        # partners that this peer has met.
         has_room = len(self._last_rounds) <= (metrics.get("neighbours") or 0)
         return new_peers if has_room and not is_first else []
 
     def remove(self, absent: Collection[str], *, is_waiting: bool) -> dict[str, int]:
         """Forget and return the partners that have left, each with the round of its last exchange.
 
-        A partner in `absent` has left once a round has ended without it, or if this peer
-        `is_waiting`, because its round number does not rise then.
+        `absent` has the peers that no longer train or have left the network. Such a partner has
+        left the run once a round has ended without it. If this peer `is_waiting`, no round ends, so
+        the partner counts as having left at once.
         """
         departed = {
             peer: last_round

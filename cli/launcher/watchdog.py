@@ -68,7 +68,7 @@ def open_watchdog() -> Iterator[Watchdog]:
 
 
 def main() -> None:
-    """Run the watchdog: read the launcher's messages until the pipe closes, and then clean up."""
+    """Run the watchdog. Its standard input is the pipe, and its standard output the terminal."""
     processes.leave_stopping_to_parent()
     ignore_scheduler_warning()
     pids = []
@@ -78,7 +78,7 @@ def main() -> None:
             pids.append(message["pid"])
         elif "variable" in message:
             variables.append(message["variable"])
-        else:
+        else:  # "dismiss"
             pids.clear()
             variables.clear()
     for pid in pids:

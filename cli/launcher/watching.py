@@ -71,16 +71,13 @@ class Watcher:
         self._daemon = daemon
         self._display = display
         self._log = log
-        # The sequence number of the last handled event.
-        self._last_seq = 0
+        self._last_seq = 0  # the number of the last handled event
         self._round_began_at = time.monotonic()
         self._run = ""  # the id of the run to which `_run_name` belongs
         self._run_name = ""
-        self._partners = Partners()  # which peers have taken part in this run, and until when
-        # Ids of peers that have left the network.
-        self._departed: set[str] = set()
-        # The members' names, by peer id.
-        self._names: dict[str, str] = {}
+        self._partners = Partners()
+        self._departed: set[str] = set()  # the ids of peers that have left the network
+        self._names: dict[str, str] = {}  # by peer id
         self._advised: set[str] = set()  # the advice that was shown in this run
 
     def skip_events(self) -> None:
@@ -93,7 +90,6 @@ class Watcher:
         try:
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
-            # `left_out` means that the reply lacks some of the events since the last poll.
             if self._last_seq and answer.get("left_out"):  # older daemons lack the key
                 self._display.say(MISSED_EVENTS)
             for event in answer["events"]:
@@ -111,7 +107,6 @@ class Watcher:
             self._display.show(Progress(wait="the daemon does not answer"))
 
     def _show_log(self, *, with_events: bool) -> None:
-        """Show the new warnings in the daemon's log. For `with_events`, see `logged_warnings`."""
         if self._log is not None:
             for warning in logged_warnings(self._log.read(), with_events=with_events):
                 self._display.warn(warning)
@@ -135,7 +130,7 @@ class Watcher:
             self._partners = Partners()
             self._advised.clear()
         elif kind == "train.round" and data.get("merged") is None and "exchange_round" not in data:
-            # A round with an exchange has ended; the rounds of the merge are ignored.
+            # The condition leaves out the merge, and rounds whose exchange comes later.
             self._round_began_at = time.monotonic()
             # A lower number means a new run. The same number does not: a peer that has lost its
             # partners repeats its round.
@@ -145,12 +140,11 @@ class Watcher:
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
     def _show_departures(self, status: TrainStatus) -> None:
-        """Say which partners have stopped taking part. After the last round, that is normal."""
+        """Say which partners have stopped taking part before the last round."""
         is_under_way = status["state"] in (State.TRAINING, State.WAITING)
         if not is_under_way or status["round"] >= status["rounds"]:
             return
         neighbours = status["neighbour_states"]
-        # A peer is absent if it is linked but does not train, or has left and has no link.
         absent = {peer for peer in neighbours if neighbours[peer]["state"] in ABSENT_STATES}
         absent |= self._departed - set(neighbours)
         is_waiting = status["state"] == State.WAITING
@@ -196,18 +190,16 @@ class Watcher:
 def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
     """Build the progress line from the daemon's answer to `train.status`.
 
-    `run` is the run's name. The partners that a round waits for are named only if it `is_slow`.
+    `run` is the run's name. `is_slow` says that the current round has lasted BRIEF_WAIT_S.
     """
     is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""
 
-    # Before the first round, there is no progress to show.
     if not status["rounds"] or not (status["round"] or is_training):
         return Progress(run, wait=wait)
     figures = [f"round {status['round']} of {status['rounds']}"]
     if is_training and status.get("loss") is not None:
         figures.append(f"loss {number(status['loss'])}")
-    # `mixed` is the number of partners whose models were averaged in the last round.
     if not wait and (partners := status.get("mixed")) is not None:
         figures.append("1 partner" if partners == 1 else f"{partners} partners")
     if is_training and (time_use := status.get("time")):
