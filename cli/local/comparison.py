@@ -43,10 +43,8 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
     """
 
     def mistake(word: str, finding: str, hint: str) -> SchemaError:
-        """Build the error for the flag `word`: what is wrong with it, and what to do."""
         return SchemaError([Problem("command line", word, finding, hint)])
 
-    # Refuse the flags that do not go together. --seeds and --uplink need --compare.
     if not arguments.compare:
         raise mistake("--seeds" if arguments.seeds else "--uplink", "is for --compare", "add that")
     for flag, value in (("--lie", arguments.lie), ("--export", arguments.export)):
@@ -58,9 +56,8 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         hint = "for a built-in model, write an experiment with `kinds`: gossipd manual laboratory"
         raise mistake("--compare", "needs a training script", hint)
 
-    # Find the script's file and its arguments (`words`). `is_shown` is true if the user has named
-    # the script directly. Otherwise the script is part of the command in --train, which must have
-    # the form `python FILE.py …`, because the laboratory runs the file with its own Python.
+    # `is_shown` means that the user has named the script directly. Otherwise it comes from --train,
+    # which must be `python FILE.py …`, because the laboratory runs the file with its own Python.
     if script.is_shown:
         file = str(arguments.job)
         words = arguments.arguments
@@ -73,7 +70,6 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
             finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
             raise mistake("--train", finding, "install gossipd in the script's environment")
         file = words.pop(0)
-    # The data is split into one part for each peer.
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
         file,
@@ -101,7 +97,6 @@ def run_comparison(
         print(f"warning: {NO_LINKS}", file=sys.stderr)
     request = replace(request, folder=str(files.root or ""))
     try:
-        # Check before the training that the picture can be written.
         check_outputs(png, None)
         with display.open_display("gossipd local") as shown:
             for event in _events(request, limit_s):
@@ -119,7 +114,6 @@ def run_comparison(
         code = 130
         failure = "interrupted; every process was stopped"
 
-    # The first failure decides the exit code.
     notes = files.end()
     if results:
         summary = comparison_report.summarize(request, results)
@@ -129,7 +123,7 @@ def run_comparison(
             if png:
                 comparison_report.draw(summary, png)
         except ControlError as error:
-            code = code or error.exit_code
+            code = code or error.exit_code  # an earlier failure wins
             failure = failure or str(error)
     else:
         for note in notes:
@@ -164,7 +158,6 @@ def _events(request: Request, limit_s: float | None) -> Iterator[Progress | Resu
             timer = threading.Timer(min(limit_s, threading.TIMEOUT_MAX), end_at_limit)
             timer.start()
             stack.callback(timer.cancel)
-        # Send the request and close the pipe. Then read events until the laboratory ends.
         with process.stdin:
             process.stdin.write(json.dumps(asdict(request)).encode())
         for line in process.stdout:

@@ -35,25 +35,17 @@ class Summary(TypedDict):
     peers: int
     seeds: list[int]
     steps: list[int]  # the training steps of each owner, with the first seed
-    # The steps in one round.
-    local_steps: int
-    # The algorithm of the way "gossipd".
-    algorithm: str
+    local_steps: int  # the steps in one round
+    algorithm: str  # of the way "gossipd"
     main_metric: str
-    # The final metrics.
-    comparison: dict[str, Metrics]
+    comparison: dict[str, Metrics]  # the final metrics
     spread: dict[str, Metrics]  # the standard deviation over several seeds
-    # The bytes that one owner has sent.
-    bytes_sent: dict[str, float]
+    bytes_sent: dict[str, float]  # by one owner
     failures: dict[str, str]
-    # The value of --uplink; None without that flag.
-    uplink_mbit: float | None
-    # The measured time of one step.
-    step_s: float
-    # gossipd's plan for that uplink.
-    plan: dict[str, Any]
-    # The estimated training time; empty without --uplink.
-    estimated_s: dict[str, float]
+    uplink_mbit: float | None  # the value of --uplink
+    step_s: float  # the measured time of one step
+    plan: dict[str, Any]  # gossipd's plan for the uplink
+    estimated_s: dict[str, float]  # the training time with that uplink; empty without one
     curves: dict[str, list[dict[str, Any]]]  # points with the keys `steps` and `metrics`
     notes: list[str]
 
@@ -63,12 +55,9 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
     by_way: dict[str, list[Result]] = {}
     for result in results:
         by_way.setdefault(result.way, []).append(result)
-    # If one run of a way has failed, none of that way's runs counts in the means.
     failures = {result.way: result.failure for result in results if result.failure}
     succeeded = {way: runs for way, runs in by_way.items() if way not in failures}
-    # Facts that all ways share are read from the first run. The algorithm and the plan are
-    # read from the first run of the way "gossipd", if that way was trained.
-    first = results[0]
+    first = results[0]  # supplies the values that all ways share
     gossip = by_way.get("gossipd", [first])[0]
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
     notes += _warnings_about_seeds(succeeded)
@@ -107,7 +96,7 @@ def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[s
     repeated = [runs for runs in runs_by_way.values() if len(runs) > 1]
     if repeated and all(run.metrics == runs[0].metrics for runs in repeated for run in runs):
         warnings.append(SAME_FOR_ALL_SEEDS)
-    # `run.steps` has one number for each owner. A run's length is the largest of them.
+    # A run's length is the most steps of any owner.
     lengths = {max(run.steps) for run in runs_by_way.get("alone", ())}
     if len(lengths) > 1:
         warnings.append(UNEQUAL_SEEDS)
@@ -115,7 +104,6 @@ def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[s
 
 
 def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
-    """Collect the values of each metric over several runs."""
     values: dict[str, list[float]] = {}
     for metrics in of_runs:
         for name, value in metrics.items():
@@ -124,7 +112,6 @@ def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
 
 
 def _means(of_runs: Iterable[Mapping[str, float]]) -> Metrics:
-    """Return the mean of each metric over several runs."""
     return {name: statistics.fmean(values) for name, values in _by_name(of_runs).items()}
 
 
@@ -138,7 +125,8 @@ def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
     """Average the curves of one way over the seeds. The runs may differ in length, so points are
     matched by the fraction of the run at which they lie.
     """
-    # The final merge has the same step count as the last round, and `dict` keeps the later point.
+    # A point is (steps, metrics). The merge has the same steps as the last round, and `dict` keeps
+    # only the merge's point.
     curves = [list(dict(run.curve).items()) for run in runs]
     # The mean curve has as many points as the shortest curve. With curves of 2 and 6 points, it
     # pairs the points 1 and 2 of the short curve with the points 3 and 6 of the long curve.
@@ -177,9 +165,7 @@ def report(summary: Summary) -> str:
 
 
 def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]:
-    """Format one way's cells of the table: "mean ± standard deviation" for each metric in `names`.
-    The deviation is left out if there is only one seed.
-    """
+    """Format a way's mean of each metric, with "± standard deviation" for several seeds."""
     cells = []
     for name in names:
         # An accuracy is shown in percent, unless some way's value is above 1. The script then
@@ -195,9 +181,6 @@ def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]
 
 
 def _explanation(summary: Summary) -> list[str]:
-    """Return the lines below the table, which say how long the owners have trained, and what the
-    columns SENT and TIME mean.
-    """
     steps = summary["steps"]
     # A folder is a Flower app. Its client hides the single steps, so calls of `fit` are counted.
     unit = "fit" if Path(summary["script"]).is_dir() else "step"

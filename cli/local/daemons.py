@@ -96,8 +96,8 @@ class LocalPeer:
             self.call("job.approve", run=shown["run"], code=code)
 
     def ask(self, method: str, **params: Any) -> Any:
-        """Like `call`, but return None if the daemon does not answer. Raises PeerFailed if its
-        process has ended."""
+        """Like `call`, but return None if the call fails. Raises PeerFailed if the daemon's process
+        has ended."""
         try:
             return self.call(method, **params)
         except ControlError:
@@ -113,7 +113,7 @@ class LocalPeer:
         """Ask it to save its model and end, without waiting for that."""
         if self.process.poll() is not None:
             return
-        processes.resume(self.process)
+        processes.resume(self.process)  # in case `stop` has frozen it
         if signals.CAN_SEND_SIGTERM:
             self.process.terminate()
         else:
@@ -207,7 +207,7 @@ def distance_of_exports(paths: Sequence[Path]) -> float | None:
         tensors = load_file(path)
         vectors.append(np.concatenate([tensors[key].ravel() for key in sorted(tensors)]))
     stacked = np.stack(vectors).astype(np.float64)
-    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]  # skip infinite entries, as in masks
+    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]  # a model's masks may be infinite
     mean = stacked.mean(axis=0)
     spread = math.sqrt(float(((stacked - mean) ** 2).sum(axis=1).mean()))
     norm = float(np.linalg.norm(mean))

@@ -4,8 +4,8 @@ The demo starts `gossipd start` processes and uses their control API, as any pro
 reported numbers are measured. For comparison, the same code also trains on each peer's part alone.
 Start reading at `Demo.run`.
 
-The *survivors* are the first peers, without the one that is killed. The *newcomer* joins during the
-training; the keys of the summary say `joiner`.
+The *survivors* are the original peers, without the one that is killed. The *newcomer* joins during
+the training; the keys of the summary say `joiner`.
 """
 
 from __future__ import annotations
@@ -132,13 +132,11 @@ class Demo:
         self._folder = folder
         self._rounds = rounds
         self._progress = progress
-        # Each daemon is entered into this stack, so that all daemons are stopped at the end.
-        self._stack = stack
+        self._stack = stack  # stops all daemons at the end
         self._job = folder / "job.toml"
         self._job.write_text(JOB.format(seed=seed, parts=PARTS, rounds=rounds), "utf-8")
         self._began = time.monotonic()
-        # The running peers. The killed peer is removed from this list.
-        self._peers: list[Peer] = []
+        self._peers: list[Peer] = []  # those that are running
 
     def run(self) -> dict[str, Any]:
         """Run all steps. Returns the summary."""
@@ -150,7 +148,6 @@ class Demo:
         self._progress.say(f"starting {PEERS} daemons …")
         for index in range(PEERS):
             self._start(index)
-        # One peer is killed after a third of the rounds, and the newcomer joins after half.
         self._watch_until(lambda: self._slowest() >= self._rounds // 3)
         killed, kill_known_s = self._kill()
         self._watch_until(lambda: self._slowest() >= self._rounds // 2)
@@ -242,12 +239,7 @@ class Demo:
     def _summary(
         self, alone: list[float], killed: Peer, kill_known_s: float, newcomer: Peer
     ) -> dict[str, Any]:
-        """Collect the results after the training, as --json prints them.
-
-        `alone` has the accuracy of training alone on each part. `kill_known_s` is the time from the
-        kill until all other peers knew of it.
-        """
-        # By peer name: one row of metrics for each round.
+        """Collect the results after the training, as --json prints them."""
         histories = {
             p.name: p.daemon.call("metrics.get", limit=10_000)["history"] for p in self._peers
         }
@@ -275,7 +267,6 @@ class Demo:
         }
 
     def _consensus_distance(self) -> float | None:
-        """Export all models, and return their relative distance from their mean."""
         paths = [peer.daemon.data_dir / "model.safetensors" for peer in self._peers]
         for peer, path in zip(self._peers, paths, strict=True):
             peer.daemon.call("model.export", path=str(path))
@@ -288,7 +279,6 @@ class Demo:
             members = peer.daemon.call("overlay.members")
             live = {m["peer"] for m in members if m["state"] == "alive"}
             dead = {m["peer"] for m in members if m["state"] == "dead"}
-            # The members to which this peer has a link, and those to which it should have one.
             linked = {m["peer"] for m in members if m["neighbour"]}
             wanted = set(peer.daemon.call("overlay.topology")["neighbours"])
             if live != ids or killed.daemon.peer_id not in dead or not wanted <= linked:
@@ -297,19 +287,18 @@ class Demo:
 
 
 def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
-    """Measure the accuracy with which the new peer started, and how much accuracy its neighbours
-    lost when they first mixed its model.
+    """Measure the accuracy with which the newcomer started, and the largest drop of a survivor's
+    accuracy when it first mixed the newcomer's model.
 
-    `histories` has the metrics of each round for the other peers. The loss of accuracy is None if
-    the training ended before any of them had mixed the new peer's model.
+    `histories` has each survivor's metrics, round by round. The drop is None if the training ended
+    before any of them had mixed that model.
     """
     events = newcomer.daemon.events("train.bootstrapped")
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")
-    # The event has the round and the accuracy with which the newcomer started.
     start = events[0]["data"]
     accuracies_at_start = []  # of each survivor, in the round in which the newcomer started
-    drops = []  # the accuracy that each survivor lost when it first mixed the newcomer's model
+    drops = []
     for rows in histories.values():
         accuracy_by_round = {row["round"]: row["accuracy_after"] for row in rows}
         entered = _entry_round(rows, start["round"], mixed=len(histories))
@@ -328,11 +317,11 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
 
 
 def _entry_round(rows: list[dict[str, Any]], start: int, *, mixed: int) -> int | None:
-    """Find the round in which a neighbour first mixed the new peer's model, or None.
+    """Find the round in which a survivor first mixed the newcomer's model, or None.
 
-    That is the first round after `start` in which the neighbour mixed `mixed` models: one from each
-    other old peer, and one from the new peer. This can be later than start + 1: a neighbour that
-    has already announced that round mixes the new peer's model in the next one.
+    That is the first round after `start` in which it mixed `mixed` models: one from each other
+    survivor, and one from the newcomer. This can be later than start + 1: a survivor that has
+    already announced that round mixes the newcomer's model in the next one.
     """
     later = (row for row in rows if row["round"] > start)
     # A row counts the round's partners ("neighbours"), and those whose model did not arrive.
@@ -346,7 +335,6 @@ def _succeeded(summary: dict[str, Any]) -> bool:
 
 
 def _describe_entry(summary: dict[str, Any]) -> str:
-    """Describe for the report how the newcomer started, and what that cost its neighbours."""
     is_late = summary["joiner_round"] >= summary["rounds"]
     when = "after the last round" if is_late else f"in round {summary['joiner_round']}"
     text = f"started {when} with {percent(summary['joiner_first_accuracy'])}"
@@ -359,7 +347,6 @@ def _describe_entry(summary: dict[str, Any]) -> str:
 
 
 def _report(summary: dict[str, Any]) -> str:
-    """Format the summary for a terminal, with one line for each result."""
     gain = 100 * (summary["survivors_mean_accuracy"] - summary["alone_mean_accuracy"])
     return "\n".join(
         [

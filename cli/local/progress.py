@@ -33,8 +33,7 @@ class Progress:
         self._quiet = quiet
         self._in_place = not quiet and sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
         self._began = time.monotonic()
-        # How many quarters of the rounds have been reported.
-        self._plain_lines = 0
+        self._plain_lines = 0  # how many quarters of the rounds have been reported
 
     def say(self, text: str) -> None:
         """Print a line that is not erased later, with the time since the start."""

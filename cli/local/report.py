@@ -24,10 +24,11 @@ FIGURES = {"accuracy": "accuracy", "test_loss": "loss"}
 
 
 def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
-    """Format a table with one line for each peer, and a summary below it."""
+    """Format a table with one line for each peer, and a summary below it.
+
+    LOSS is the training loss, and MISSED counts the partners' models that did not arrive.
+    """
     summary, notes = _with_unbiased_figures(summary)
-    # LOSS is the training loss, and DISTANCE the consensus distance. MISSED counts the partners'
-    # models that did not arrive. OWN WEIGHT is the weight of a peer's own model in its average.
     scores = _score_columns(summary["peers"], of_script=of_script)
     if any(cell.startswith(EARLIER) for cells in scores.values() for cell in cells if cell):
         notes.append(EARLIER_NOTE)
@@ -45,7 +46,6 @@ def report(summary: dict[str, Any], *, of_script: bool = False) -> str:
         )
         for place, peer in enumerate(summary["peers"])
     ]
-    # The line below the table. `words` has its phrases, and unknown values are left out.
     words = [f"{len(rows)} peers, {summary['rounds']} rounds in {summary['training_s']:.1f} s"]
     if liars := sum(peer["lies"] for peer in summary["peers"]):
         words.append(f"{liars} malicious ({summary['attack']})")
@@ -101,14 +101,12 @@ def _final_cells(peer: dict[str, Any]) -> dict[str, str]:
 
 
 def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], list[str]]:
-    """Remove the bias of early stopping (`patience`) from the summary's metrics.
+    """Return the summary without the bias of early stopping (`patience`), and a note if it changed.
 
-    If early stopping has chosen the last models, their metrics are replaced by the metrics on the
-    held-out records that it did not use. Returns the summary, and a list with a note about this, if
-    it applies.
+    Early stopping chooses a model on one half of the held-out records, so metrics that include this
+    half are too good. The "figures" of a peer's `last` model replace them. These are from the other
+    half if "chosen_on" is OTHER.
     """
-    # `last` describes a peer's last model, with its metrics under "figures". If "chosen_on" is
-    # OTHER, early stopping has chosen the model on other records than those of these metrics.
     lasts = [peer.get("last") or {} for peer in summary["peers"]]
     if not any(last.get("chosen_on") == OTHER for last in lasts):
         return summary, []
@@ -116,7 +114,6 @@ def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], lis
         peer | {key: last["figures"].get(name) for key, name in FIGURES.items()} if last else peer
         for peer, last in zip(summary["peers"], lasts, strict=True)
     ]
-    # Compute the means over the honest peers again, from the replaced metrics.
     means = {}
     for key in FIGURES:
         known = [peer[key] for peer in peers if not peer["lies"] and peer[key] is not None]
@@ -126,14 +123,13 @@ def _with_unbiased_figures(summary: dict[str, Any]) -> tuple[dict[str, Any], lis
 
 
 def _weights(weights: dict[str, float]) -> str:
-    """Format the weights of at most MAX_WEIGHTS neighbours, sorted by name."""
     words = [f"{name} {number(weight)}" for name, weight in sorted(weights.items())]
     return ", ".join([*words[:MAX_WEIGHTS], *(["…"] if len(words) > MAX_WEIGHTS else [])])
 
 
 def draw(summary: dict[str, Any], path: Path) -> None:
-    """Plot each honest peer's accuracy and test loss over the rounds, as far as the job has them.
-    Without a test loss, plot the consensus distance. Raises ControlError.
+    """Plot each honest peer's test loss and accuracy, if any, over the rounds. Without a test loss,
+    plot only the consensus distance. Raises ControlError.
     """
     from matplotlib.figure import Figure
 

@@ -3,7 +3,6 @@
 Rules kept here:
 - there is one daemon per part of the data. All are connected before the job is submitted, so that
   they start together;
-- all code and files that the job names are allowed, because the job is the user's own file;
 - with a training script, the command ends when the scripts have ended, and reports their last run;
 - the peers measure all results, except for the final consensus distance, which is computed here
   from the exported models.
@@ -107,7 +106,6 @@ class Peer:
         """Fetch new metrics. Raises PeerFailed if the peer cannot train or has ended."""
         since = self.history[-1]["round"] + 1 if self.history else 0
         answer = self.daemon.ask("metrics.get", since=since, limit=MAX_HISTORY)
-        # The daemon has not answered this time, so keep the old metrics.
         if answer is None:
             return
         self.now = answer["current"]
@@ -143,9 +141,8 @@ def run_local(
 ) -> int:
     """Run a job and print the results. Returns the exit code (5: not finished within the limit).
 
-    `data_dir` is the folder with torchvision data sets (default: the current one). `script` is what
-    each peer runs, for a job that needs one. With an `attack`, the last `liars` peers are
-    Byzantine. Raises SchemaError if the job does not suit the number of peers."""
+    `source` names the job in error messages. `data_dir` is the folder with torchvision data sets.
+    Raises SchemaError if the job does not suit the other arguments."""
     if job.trains_script and not script:
         hint = "write --train 'python train.py'"
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
@@ -246,8 +243,7 @@ def run(
         stack.callback(line.clear)
         line.show(f"starting {len(setup.names)} daemons")
         peers = start(setup, folder, stack, data_dir=data_dir)
-        # The stack unwinds in reverse order. So all daemons are asked to end before it waits for
-        # the first of them.
+        # The stack unwinds in reverse order, so this runs before it waits for any daemon's end.
         stack.callback(end_together, peers)
         is_done = True  # false if the time limit comes before the scripts have ended
         if setup.script is None:
@@ -280,7 +276,8 @@ class ProgressLine:
 def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> list[Peer]:
     """Start all daemons, connect them and submit the job. Raises PeerFailed, TimeoutError."""
     config = folder / "gossipd.toml"
-    # The job is the user's own, so its code also runs where it cannot be confined.
+    # The job is the user's own file. So all code and files that it names are allowed, and its code
+    # also runs where it cannot be confined.
     allowed = json.dumps(setup.job.local_names())
     config.write_text(f'[learner]\nallow = {allowed}\ncode = "ask-unconfined"\n', "utf-8")
     common_flags = ["--config", str(config), "--profile", "local"]
@@ -288,14 +285,13 @@ def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> lis
 
     def start_peer(index: int, *flags: str) -> Peer:
         part = ["--part", f"{index + 1}/{setup.parts}"] if setup.parts else []
-        # Not the peer's name, because the path of a Unix socket must be short.
+        # The folder has a number and not a name, because the path of a Unix socket must be short.
         home = folder / str(index)
         daemon = local_peer(
             setup.names[index], home, [*common_flags, *part, *lie(setup, index), *flags]
         )
         return Peer(stack.enter_context(daemon), setup.lies(index))
 
-    # The first daemon founds the network, and the others join with its ticket.
     first = start_peer(0)
     with ThreadPoolExecutor(STARTERS) as pool:
         join = ("--join", first.daemon.ticket)
@@ -355,7 +351,7 @@ def run_scripts(
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:
         peer.refresh()
-        # No round has what a script reports of the final model.
+        # What a script reports of the final model is stored with its run, and not with a round.
         runs = (peer.daemon.ask("job.runs") or {}).get("runs", ())
         peer.script_run = next((run for run in runs if run["is_current"]), {})
     return is_done
@@ -367,15 +363,13 @@ def _await_scripts(
     """Wait until the scripts have ended and their run is finished. Returns False if the monotonic
     time `until` comes first.
 
-    With `may_cut_short`, scripts that have a single run get only SAVE_S after that run, because
-    they may loop forever.
+    A script may loop forever after its run. With `may_cut_short`, return True SAVE_S after the
+    run's end even so, unless the script may start another run.
     """
     finished_at = math.inf  # since when all peers have finished; infinity while any peer has not
     while time.monotonic() < until:
         have_ended = [script.has_ended() for script in scripts]
         trainings = [peer.daemon.ask("train.status") or {} for peer in peers]
-        # Fail if a peer can never finish: its training has failed, or it waits for a script that
-        # has already ended.
         for script, training, has_ended in zip(scripts, trainings, have_ended, strict=True):
             if training.get("state") == State.FAILED:
                 raise PeerFailed(f"{script.name}: {training['reason']}")
@@ -459,10 +453,7 @@ def summarise(
 
 
 def _peer_summary(peer: Peer, names: dict[str, str]) -> dict[str, Any]:
-    """Collect one peer's results. `names` maps peer ids to names. `weights` are the mixing weights
-    that the peer gives its partners, not model parameters.
-    """
-    weights = peer.last("weights") or {}
+    weights = peer.last("weights") or {}  # its mixing weights, by the partner's id
     return {
         "name": peer.name,
         "peer": peer.daemon.peer_id,

@@ -2,8 +2,7 @@
 
 Rules kept here:
 - the scripts start after the job is submitted, and each runs once: a crash ends the trial;
-- only the first peer's script gets the values of --set. It is the leader, and the others follow it;
-- at the end of the `with` block, all processes of the scripts have ended.
+- only the first peer's script gets the values of --set. It is the leader, and the others follow it.
 """
 
 from __future__ import annotations
@@ -37,8 +36,7 @@ class Script:
     """The script that each peer runs."""
 
     command: tuple[str, ...]
-    # The values of --set KEY=VALUE.
-    values: Mapping[str, str] = field(default_factory=dict)
+    values: Mapping[str, str] = field(default_factory=dict)  # of --set KEY=VALUE
     # Whether the user sees the output of the first peer's script. This is so if the script was
     # named instead of a job file, and not with --train.
     is_shown: bool = False
@@ -70,7 +68,7 @@ class RunningScript:
 def running_scripts(
     script: Script, daemons: Sequence[LocalPeer], watchdog: Watchdog, *, parts: int, quiet: bool
 ) -> Iterator[list[RunningScript]]:
-    """Start the scripts, and end them with the block. Raises PeerFailed.
+    """Start the scripts, and end all their processes with the block. Raises PeerFailed.
 
     `parts` is the number of parts of the data, or 0 if each peer uses all data. The `watchdog`
     kills the scripts if this process is killed. With `quiet`, no script writes to standard output,
@@ -118,6 +116,7 @@ def running_scripts(
 
 
 def _name_shared_files(daemons: Sequence[LocalPeer]) -> None:
+    """Warn of files that several scripts have written. Each logs its writes in WRITES_LOG."""
     if note := shared_files_note(daemon.data_dir / WRITES_LOG for daemon in daemons):
         print(f"gossipd local: {printable(note)}", file=sys.stderr)
 

@@ -4,7 +4,7 @@ Each function in CHECKS checks one service of `gossipd.system`, such as file loc
 folders, and raises an exception if that fails. The last one trains with two real daemons.
 
 Rules kept here:
-- a check that fails hides no other;
+- all checks run, even if one fails;
 - the checks use a temporary folder and loopback, and none of the owner's data or settings;
 - the report is for strangers, so it has neither the machine's name nor the path of the user's home.
 """
@@ -60,7 +60,6 @@ def check_system(parent: Path | None) -> int:
         folder = Path(tempfile.mkdtemp(dir=parent)).absolute()
     except OSError as error:
         sys.exit(f"gossipd: cannot write in {parent}: {error.strerror}; name another --folder")
-    # The owner's settings in the environment must not reach the checks' daemons.
     for name in [name for name in os.environ if name.startswith("GOSSIPD_")]:
         del os.environ[name]
     interrupt_on_sigterm()
@@ -87,7 +86,6 @@ def _describe_machine() -> None:
 
 
 def _passes(name: str, check: Callable[[Path], None], folder: Path) -> bool:
-    """Run one check and print its result. Returns whether it has passed."""
     began = time.monotonic()
     try:
         check(folder)
@@ -106,13 +104,11 @@ def _passes(name: str, check: Callable[[Path], None], folder: Path) -> bool:
 
 
 def _local_drive(folder: Path) -> None:
-    """Test that the folder is not on a network drive."""
     if folders.is_on_network_drive(folder):
         raise CheckFailed("this is a network drive; keep the data directory on a local one")
 
 
 def _private_folder(folder: Path) -> None:
-    """Test that a folder and a file can be closed to other users."""
     key = folder / "private" / "key"
     private.make_private_folder(key.parent)
     files.write_whole(key, TEXT, private=True)
@@ -183,8 +179,7 @@ def _two_daemons(folder: Path) -> None:
             lambda: not processes.is_alive(learner), WAIT_S, "a learner ends with its daemon"
         )
 
-        # Start the daemon again on the same port. This is tested because Windows may keep a port
-        # taken while its old connections linger.
+        # Windows may keep a port taken while its old connections linger.
         flags += ["--no-learner", "--listen", second.address.removeprefix("wss://")]
         second = stack.enter_context(local_peer("second", folder / "b", flags))
         wait_until(lambda: bool(second.call("node.status")["neighbours"]), WAIT_S, "a new link")
