@@ -43,8 +43,8 @@ TERMINAL = threading.Lock()  # one question at a time
 def watch_jobs(target: Target, *, approves: bool, asks: bool) -> None:
     """Start both threads.
 
-    With `approves` (the flag --approve), the first job that waits is approved without a question.
-    `asks` says that there is a terminal in which to ask.
+    `approves` is the flag --approve, which approves one job without a question: the earliest that
+    waits. `asks` says that there is a terminal in which to ask.
     """
     if asks:
         fail_reads_in_background()
@@ -92,8 +92,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                     _ask(target, changed)
             elif asks:
                 _ask(target, answer)
-        # --approve covers only the first job.
-        approves = False
+        approves = False  # --approve is used up
         if not asks:
             return
 
@@ -101,13 +100,12 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
     """Ask the owner about members that secure aggregation needs.
 
-    `approves` applies only to the first job, and only while too few members count for any sum, as
-    when the network's founder starts with a job. So a restart with the same flags approves no new
-    member.
+    --approve covers members only at the start: in the earliest run that needs them, before its
+    first round, and while too few members count for any sum. This is for a founder that starts with
+    a job. So a restart with the same flags approves no new member.
     """
     # The event "circle.lacks" says that the sums need members that the owner has not approved.
-    # `runs` has the run of each such event that left something to approve.
-    runs: list[str] = []
+    runs: list[str] = []  # those that have needed an approval of members, the earliest first
     for _ in follow(target, prefix="circle.lacks", since=0):
         with TERMINAL:
             answer = call(target, "job.show")
@@ -143,7 +141,9 @@ def _approve_unasked(target: Target, answer: ShownJob) -> None:
 
 
 def _unseen_members(answer: ShownJob) -> dict[str, Any]:
-    """Return the arguments of `job.approve` which say that the owner has not seen the members."""
+    """Return the arguments of `job.approve` for an owner who has not seen the members. All members
+    that are there at the next sum then count.
+    """
     return {"unseen": True} if answer.get("sums") else {}
 
 
@@ -153,7 +153,6 @@ def _ask(target: Target, answer: ShownJob) -> None:
         # Name what the owner was shown, so that the approval covers no later change.
         arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
         _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
-        # The owner's records may have changed again during the question.
         if changed := with_further_change(target, answer):
             _ask(target, changed)
     else:

@@ -104,7 +104,6 @@ def _reporting(run: Callable[[argparse.Namespace, Path], str]) -> Any:
 
 
 def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
-    """Run `gossipd backup`, and return the text for the user."""
     from daemon.storage.backup import back_up
 
     with elapsed("copying"):
@@ -115,7 +114,6 @@ def _back_up(arguments: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:
-    """Run `gossipd restore`, and return the text for the user."""
     from daemon.storage.backup import restore
 
     with elapsed("unpacking"):
@@ -126,16 +124,14 @@ def _restore(arguments: argparse.Namespace, data_dir: Path) -> str:
 
 
 def _listed(distrusted: dict[str, str]) -> str:
-    """Format a table of what the older data may have wrong: what was dropped, and what the owner
-    must check or do again.
+    """Format a table of what the owner must check or do again. `distrusted` has a sentence for each
+    subject on which the older data are not trusted.
     """
-    # `distrusted` has one sentence for each subject on which the older data are not trusted.
     rows = [(name, printable(sentence)) for name, sentence in distrusted.items()]
     return pairs([("revocations", REVOKE_AGAIN), *rows, ("the rest", NOT_KNOWN)])
 
 
 def _downgrade(_: argparse.Namespace, data_dir: Path) -> str:
-    """Run `gossipd downgrade`. While a daemon still runs in the directory, retry for STOPS_S."""
     from daemon.storage.lock import AlreadyRunning
 
     until = time.monotonic() + STOPS_S
@@ -167,9 +163,7 @@ def _go_back(data_dir: Path) -> str:
                 " copy was deleted. The version that has last run in it opens it as it is. For an"
                 " earlier one, use a backup of that time: gossipd restore"
             )
-        # Tell the user where the newer data are now kept, and which releases use the restored
-        # format.
-        folder = kept_copies(data_dir)[0].folder
+        folder = kept_copies(data_dir)[0].folder  # `go_back` has kept the newer data there
         version = data_version(data_dir / "state.db")
         releases = " or ".join(name for name in DATA_VERSIONS if DATA_VERSIONS[name] == version)
         named = f" ({releases})" if releases else ""

@@ -70,8 +70,7 @@ def _bundle(arguments: argparse.Namespace) -> int:
 
 
 def _fill(folder: Path, package: str) -> str:
-    """Collect the wheels and write the other files of the bundle. The bundle gets the build of
-    PyTorch that is installed here, so that all sites have the same.
+    """Collect the wheels and write the other files of the bundle.
 
     Returns the SHA-256 of the file SHA256SUMS, which covers all other files. Raises
     CalledProcessError, OSError.
@@ -89,6 +88,7 @@ def _fill(folder: Path, package: str) -> str:
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").hexdigest()
 
+    # The bundle gets the build of PyTorch that is installed here, so that all sites have the same.
     installed = filter(importlib.util.find_spec, ("torch", "torchvision"))
     pins = [f"{name}=={metadata.version(name)}" for name in installed]
     run("pip", "wheel", "--wheel-dir", folder / "wheels", package, *pins)

@@ -1,4 +1,4 @@
-"""`gossipd check-system`: try what gossipd needs of this machine, and print a report."""
+"""Declares the command `gossipd check-system`, which `cli.local.system_checks` carries out."""
 
 from __future__ import annotations
 

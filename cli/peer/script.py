@@ -36,7 +36,6 @@ from learner.job.settings import Job
 
 # The states in which a daemon still takes part in the job.
 MIXING = (State.BOOTSTRAPPING, State.TRAINING, State.WAITING, State.PAUSED)
-# Between two requests for the daemon's state.
 POLL_S = 0.3
 # A wait is explained to the user only after this many polls.
 QUIET_POLLS = 5
@@ -73,7 +72,6 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
     for flag in ("--set", "--fresh"):
         if any(word.partition("=")[0] == flag for word in command):
             display.say(f"{flag} goes to the script here; for gossipd, write it before the script")
-    # Start a daemon, which then ends with this command, or use the one that runs already.
     with running_daemon(arguments, signals, display) as running:
         daemon = running.daemon
         with watching(daemon.target, display, running.log):
@@ -85,14 +83,12 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 if signals:
                     raise Interrupted
                 code = run_command(command, daemon.target.socket_path, flags, launcher)
-            # The script has ended well. Keep a new daemon running while other peers need it.
             if code == 0 and not signals:
                 is_done = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not is_done:
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
             _show_final_metrics(daemon, display)
-        # After Ctrl-C, tell the user how to go on.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
@@ -114,7 +110,7 @@ def _flag_variables(arguments: argparse.Namespace, daemon: Daemon) -> dict[str, 
     if arguments.set:
         variables[SET] = json.dumps(arguments.set)
     if arguments.fresh:
-        # --fresh asks for a new run in place of the present one, which the job's version names.
+        # The value is the job's current version. It tells the script which run to replace.
         variables[FRESH] = str(daemon.call("job.show")["version"])
     return variables
 
@@ -139,11 +135,10 @@ def _expecting_script(target: Target) -> Iterator[None]:
 def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: bool) -> bool:
     """Tell the daemon that the script will ask for no more totals.
 
-    `waits` is set if the daemon ends with this command. Then wait until the other sites have their
-    totals, or until a signal comes.
+    With `waits`, also wait until the other sites have their totals, or until a signal comes.
 
-    Returns whether the job has nothing else to do, because it computes only totals. Also returns
-    True if a call to the daemon fails.
+    Returns whether there is no training to wait for: the job computes only totals, or a call to the
+    daemon has failed.
     """
     # The job's section [statistics]. Its key "script" says that the script computes totals, and
     # "only" that the job trains no model.

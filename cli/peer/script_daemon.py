@@ -32,7 +32,7 @@ from gossipd.system import processes
 
 POLL_S = 0.1
 QUIET_S = 2.0  # a shorter wait needs no explanation
-# The flags that are passed to `gossipd start`, and that a running daemon cannot take.
+# The flags for `gossipd start` that a running daemon cannot take.
 ONLY_AT_START = ("config", "name", "listen", "join")
 
 
@@ -57,7 +57,7 @@ class ScriptDaemon:
 def running_daemon(
     arguments: argparse.Namespace, signals: list[int], display: Display
 ) -> Iterator[ScriptDaemon]:
-    """Yield the daemon with this data directory. If it had to be started, it ends with the block.
+    """Yield the daemon of the flags' data directory. A newly started one ends with the block.
 
     `signals` grows whenever the launcher receives one, which ends each wait here. Raises
     Interrupted, ControlError, and SchemaError for a wrong configuration."""
@@ -97,8 +97,7 @@ def _await_daemon_or_folder(
             if not (info.get("stopping") or lifeline.has_orphan(data_dir)):
                 return daemon
         except BlockingIOError:
-            # Another launcher or its daemon still holds the directory.
-            pass
+            pass  # another launcher or its daemon still holds the directory
         except OSError as error:
             raise _unusable(data_dir, error) from None
         waited_s = time.monotonic() - began
@@ -140,13 +139,13 @@ def _new_daemon(
         for value in argument if isinstance(argument, list) else [argument]:
             if value is not None:
                 flags.append(f"--{name.replace('_', '-')}={value}")
-    # Warnings from logged events. They are shown only if the start fails; otherwise the API has
-    # them.
+    # Warnings that are events are held back, and shown only if the start fails. Otherwise the
+    # launcher gets them from the API later.
     early_events: list[str] = []
 
     def on_waiting(warnings: list[LogWarning]) -> None:
         for warning in warnings:
-            if warning.logger == EVENT_LOGGER:  # see `early_events`
+            if warning.logger == EVENT_LOGGER:
                 early_events.extend(logged_warnings([warning], with_events=True))
             else:
                 display.warn(warning.message)

@@ -45,20 +45,21 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
         daemon.call("job.submit", job=as_submitted(job))
         return
     template = shown.get("template")  # only if this peer has submitted the job
-    # What the job's file said about the length of the run. "is_assumed" is true if an earlier
-    # release has posted the job without storing that. Older daemons lack the key.
+    # The rounds and steps that the job's file has set, each None if it was left open. "is_assumed"
+    # says that they are a guess, because an earlier release has posted the job. Older daemons lack
+    # the key.
     length = shown.get("written_length")
     if _is_template(shown, job):
         return
-    # Whether the daemon knows exactly what the job's file said, so that the comparison above is
-    # final.
+    # If the daemon knows the file exactly, `job` is certainly another one.
     is_file_known = template and length and not length["is_assumed"]
     if not is_file_known and _may_be_file_of(shown, job):
-        # Leave the current run alone, but use this file as the template of later runs.
+        # The current run goes on. If the template is a guess, this file replaces it.
         if template and length:
             daemon.call("job.submit", job=as_submitted(job), for_later_runs=True)
         return
-    # Carry over what the script has filled in. In the other cases, the daemon keeps that itself.
+    # The new version should keep the values that the script has filled in. A daemon does that
+    # itself if it reports `length`, or has fitted the run from its template.
     if not length and not _is_fitted_from_template(shown):
         job = replace(_as_fitted(job, shown), length_keys=None)
     daemon.call("job.submit", job=as_submitted(job))
@@ -67,9 +68,11 @@ def submit_job(daemon: Daemon, job: Job | None) -> None:
 def _is_template(shown: ShownJob, job: Job) -> bool:
     """Return whether `job` is the file that this peer has submitted."""
     template = shown.get("template")
+    # The template does not show whether its file named a graph. But gossipd chooses to mix all with
+    # all only for a file that named none.
     if template is None or (job.names_graph and shown.get("mixes_with_all")):
         return False
-    # The template also has the keys of the length that the file has left open.
+    # The template also has rounds and steps that its file has left open. Remove those.
     length: Mapping[str, object] = shown.get("written_length") or {}
     training = {
         key: value
@@ -83,15 +86,14 @@ def _may_be_file_of(shown: ShownJob, job: Job) -> bool:
     """Return whether the network's job may have been made from `job`, by another member or by an
     earlier release. If so, its run must not be disturbed.
     """
-    # A job whose exchanges are compressed by a plan cannot come from a file that neither asks for a
-    # plan nor leaves that choice to gossipd.
+    # A job with a plan can only come from a file that asks for one, or leaves that to gossipd.
     if shown.get("has_plan") and not (job.leaves_plan or job.plan.is_named):
         return False
     if (table := shown.get("template")) is not None:
         template = job_from_table(table, source="the stored job")
         if template == job and template.algorithm_keys == job.algorithm_keys:
             return True
-    if _is_fitted_from_template(shown):
+    if _is_fitted_from_template(shown):  # then the run comes from the template, which differs
         return False
     return _is_current(_as_fitted(job, shown), _network_job(shown), shown.get("chosen_keys", []))
 
@@ -111,8 +113,9 @@ def _as_fitted(job: Job, shown: ShownJob) -> Job:
     """
     current = _network_job(shown)
     job = with_length_of(job, current, open_length_keys(job))
-    weighting = current.algorithm.weighting  # a Flower client sets this key
-    # Keep the current weighting only if a script has set it: neither the file nor the daemon.
+    # Besides the run length, a script may have set the weighting, as a Flower client does. Take it
+    # over unless the file sets it, or the daemon has chosen it.
+    weighting = current.algorithm.weighting
     # `algorithm_keys` lists the keys of [algorithm] that the file sets; None means all.
     is_written = job.algorithm_keys is None or WEIGHTING in job.algorithm_keys
     is_chosen = WEIGHTING in shown.get("chosen_keys", [])  # a daemon of 0.4.0 chooses nothing

@@ -134,7 +134,6 @@ def add_flags(parser: Any) -> None:
 
 
 def _start(arguments: argparse.Namespace) -> int:
-    """Run `gossipd start`, and return the exit code."""
     start, job = _read_settings(arguments)
     if not arguments.launched:
         return _run_daemon(arguments, start, job)
@@ -162,7 +161,6 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
     gc.freeze()
     gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
-    # Warn of a combination of the job's settings that is allowed, but has a known weakness.
     if job is not None and (warning := weakness(job)):
         logging.getLogger("gossipd").warning("%s", warning)
     ready = _announcer(arguments, start)
@@ -204,7 +202,6 @@ def recalled(arguments: argparse.Namespace) -> Start:
     """Combine the flags with the remembered settings and the configuration. Raises SchemaError."""
     from daemon.config.remembered import recall
 
-    # Pass on only the flags that were given, under their configuration keys.
     flags: dict[str, Any] = {
         key: getattr(arguments, flag)
         for flag, key in FLAGS.items()
@@ -225,7 +222,7 @@ def _reload(arguments: argparse.Namespace, first: Start) -> Config:
     # --forget applies only to the start itself.
     start = recalled(argparse.Namespace(**vars(arguments) | {"forget": False}))
     if start.config.data_dir == first.config.data_dir:
-        _remember(replace(start, recalled=()))
+        _remember(replace(start, recalled=()))  # without logging the recalled settings again
     return start.config
 
 
@@ -257,8 +254,6 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
     def ready(node: Node) -> None:
         _remember(start)
         overlay = node.overlay
-        # On a terminal, ask the owner to approve each job. --approve approves the first one
-        # without a question.
         asks = sys.stdin.isatty() and sys.stdout.isatty() and not arguments.json
         if asks or arguments.approve:
             from cli.peer.approval import watch_jobs  # imported here: few daemons need it
@@ -281,9 +276,7 @@ def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
         lines = []
         lines.append(f"gossipd is running: peer {overlay.my_id[:8]} ({me.name})")
         lines += [f"  remembered:       {printable(line)}" for line in start.recalled]
-        # A daemon without a signer runs with --insecure, and needs no invitations. Otherwise, only
-        # a member that may admit ("enrol") others is told how to invite them.
-        if node.signer is None:
+        if node.signer is None:  # --insecure, which needs no invitations
             join = f"gossipd start --insecure --join {me.addresses[0]} --data-dir ANOTHER"
             lines.append(f"  peers join with:  {join}")
             lines.append("  links are PLAIN, neither encrypted nor authenticated (--insecure)")
