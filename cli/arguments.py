@@ -38,7 +38,8 @@ class SuggestingParser(argparse.ArgumentParser):
         return super().parse_known_args(self._words, namespace)
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
-        # argparse has no public hook. Should it drop this one, its own message returns.
+        # argparse has no public hook for this. If a later Python drops this private method, users
+        # get argparse's own message again.
         is_command = action.nargs == argparse.PARSER
         if is_command and action.choices is not None and value not in action.choices:
             message = _about_unknown(self.prog, value, self._words, list(action.choices))
@@ -47,20 +48,24 @@ class SuggestingParser(argparse.ArgumentParser):
 
 
 def _about_unknown(program: str, word: str, words: Sequence[str], declared: Collection[str]) -> str:
-    """Say what to type in place of `word`, which is among `words`. `program` may include a command:
-    "gossipctl job"."""
+    """Return the error message for the unknown command `word`, with a suggestion.
+
+    `words` are the typed arguments, and `declared` the parser's commands. `program` may include a
+    command, as in "gossipctl job".
+    """
     import difflib  # imported here: --help should not wait for it
 
-    programs: dict[str, str] = {}  # by command
+    programs: dict[str, str] = {}  # for each command, the program that has it
     if program in PROGRAMS:
         names = {"gossipd": [*command_names(GOSSIPD), "lab"], "gossipctl": command_names(GOSSIPCTL)}
         for other in PROGRAMS:
             programs |= dict.fromkeys(names[other], other)
-        declared = names[program]  # the parser may have only those on the command line
+        declared = names[program]  # the parser may know only the typed commands
     programs |= dict.fromkeys(declared, program)
     place = words.index(word) if word in words else 0
     later = words[place + 1 :]
-    # gossipd has no options before its command, so argparse takes an option's value for that.
+    # In `gossipd --name alice start`, argparse takes "alice" for the command. Suggest the same
+    # words with the real command in front.
     is_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
     if is_value and (command := next((other for other in later if other in programs), None)):
         meant = [programs[command], *later[later.index(command) :]]
@@ -71,7 +76,7 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
     if meant_command := MISPLACED.get(f"{program} {word}"):
         return f"{unknown}; did you mean '{meant_command}'?"
     script = next((other for other in (word, *later[:1]) if other.endswith(".py")), None)
-    # In `gossipd lcoal train.py`, the word is a typo for another command that takes a script.
+    # A script suggests `gossipd run`, unless the word is a typo, as in `gossipd lcoal train.py`.
     if script and (word == script or not difflib.get_close_matches(word, declared)):
         return f"{unknown}; did you mean 'gossipd run {script}'?"
     if nearest := difflib.get_close_matches(word, programs, n=1):
@@ -142,7 +147,7 @@ class _SetValue(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, text: Any, *_: object
     ) -> None:
-        # --help should not wait for this import.
+        # Imported here, as --help should not wait for it.
         from gossipd.script.runs.config_values import config_key, why_no_config
 
         name, equals, value = text.partition("=")

@@ -31,11 +31,7 @@ def main() -> int:
 
 
 def _stop_after_parent(parent: int, target: Target) -> None:
-    """Wait until the parent process has died, and then stop this daemon.
-
-    Waiting for a pipe from the parent to close would not work, because the parent's forks keep it
-    open.
-    """
+    # Waiting for a pipe from the parent to close would not work: the parent's forks keep it open.
     wait_for_parent(parent)
     if not ask_to_stop(os.getpid(), target):
         stop_this_process()

@@ -33,15 +33,14 @@ def _run(words: Sequence[str]) -> int:
     complete(command_parser)
     arguments = command_parser.parse_args(words)
     try:
-        # Each command's parser stores the function that carries out the command as `run`.
         run: Run = arguments.run
         run(_target(arguments), arguments)
     except ControlError as error:
         if arguments.json:
             print(json.dumps({"error": _described(error)}))
         print(f"gossipctl: {printable_lines(str(error))}", file=sys.stderr)
-        # An unknown method means an older daemon, or a missing package `gossipd_study`. That is
-        # not so for `gossipctl rpc`, whose argument "method" the user has typed.
+        # An unknown method means an older daemon, or a missing package `gossipd_study`. But in
+        # `gossipctl rpc`, the only command with an argument "method", it may be the user's typo.
         if _is_unknown_to_daemon(error) and "method" not in arguments:
             cause = f"{OLDER}; {RESTART}" if has_study() else NO_STUDY
             print(f"  {cause}", file=sys.stderr)
@@ -99,7 +98,6 @@ def _is_unknown_to_daemon(error: ControlError) -> bool:
 
 
 def _target(arguments: Arguments) -> Target:
-    """Work out from the flags and the environment how to reach the daemon."""
     return locate(
         data_dir=arguments.data_dir,
         socket_path=arguments.socket,

@@ -58,8 +58,7 @@ def parser(words: Sequence[str] = ()) -> argparse.ArgumentParser:
 def _become_lab(arguments: list[str]) -> None:
     """Replace this process by the laboratory, so that gossipd itself never loads PyTorch."""
     if not arguments or not {"-h", "--help"}.isdisjoint(arguments):
-        # The laboratory's help does not load PyTorch, so it can run in this process, which is
-        # faster.
+        # The help needs no PyTorch, so this process prints it, which is faster, and then exits.
         sys.argv = ["gossipd lab", *(arguments or ["--help"])]
         runpy.run_module("learner.experiments", run_name="__main__")
     from gossipd.system.processes import replace_process
@@ -68,8 +67,8 @@ def _become_lab(arguments: list[str]) -> None:
     if lacks_torch():
         sys.exit(f"gossipd: {NO_TORCH}")
     program = module_command("learner.experiments")
-    # The laboratory also prints text from outside. `accept_all_text` has no effect in the new
-    # program, so this variable keeps `print` from failing there.
+    # `accept_all_text` has no effect in the new program. There, this variable keeps `print` from
+    # failing on characters that the output's encoding lacks.
     output = {"PYTHONIOENCODING": f"{sys.stdout.encoding}:backslashreplace"}
     replace_process([*program, *arguments], {**os.environ, **output})
 

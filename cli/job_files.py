@@ -26,9 +26,9 @@ def job_in(path: Path) -> dict[str, Any]:
         raise ControlError(USAGE, f"cannot read the job: {error}") from None
     if not any(line.partition("#")[0].strip() for line in text.splitlines()):
         warn_of_empty_job(path)
-    # The job may refer to other files on this machine, such as Python code, so those are read here.
-    # A base is pinned here too: its download may take longer than an API call may, and may need
-    # this user's token.
+    # Parse the job here if it may refer to another file: a graph (`gossip.network`), Python code or
+    # a base. A base is pinned here too: its download may take longer than an API call may, and may
+    # need this user's token.
     if "network" in text or ".py:" in text or re.search(r"""\bbase["']?\s*=""", text):
         return {"job": _read_job(path)}
     return {"toml": text}

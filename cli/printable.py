@@ -1,12 +1,9 @@
-"""Escapes text from other peers before it is printed or logged.
+"""Escapes text from other peers before it is printed or logged, and keeps `print` from failing.
 
 Names, addresses and reasons come from other machines and could contain terminal escape sequences,
 line breaks that imitate gossipd's own messages, or characters that hide text. The daemon stores
 such text unchanged. The log and both programs escape it for output. JSON output is ASCII and needs
 no escaping.
-
-Also, the encoding of a terminal or file may lack some characters of a text (LANG,
-PYTHONIOENCODING). Both programs call `accept_all_text` first, so that no `print` fails.
 """
 
 from __future__ import annotations

@@ -39,11 +39,10 @@ def ask_about(folder: Path, question: Question[Answer]) -> Answer:
     sandbox is weaker than the sandbox of the daemon's machine, for which the owner has approved the
     code.
     """
-    # The daemon has written about.json. Its "reach" is null for a job without code, and its
-    # "not_prevented" lists the gaps in the sandbox of the daemon's machine.
+    # "reach" has the files that the job's code may use, and is null for a job without code.
+    # "not_prevented" lists the gaps in the daemon's sandbox, and `not_prevented()` those in ours.
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     limits = about.get("reach")
-    # What this machine's sandbox cannot keep code from doing.
     here = not_prevented()
     if limits and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
         raise ControlError(

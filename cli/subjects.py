@@ -1,9 +1,7 @@
 """Lists which module declares which command, for both gossipd and gossipctl.
 
-A program imports only the module of the command that was typed, so that it starts quickly.
-
-The modules of `gossipd_study` are only named here, and not imported. If that package is not
-installed, its commands are left out.
+A program imports only the module of the command that was typed, so that it starts quickly. If the
+package `gossipd_study` is not installed, its commands are left out.
 """
 
 from __future__ import annotations
@@ -83,9 +81,7 @@ GOSSIPCTL = (
 
 
 def declare_commands(table: Iterable[Subject], commands: Any, words: Sequence[str]) -> None:
-    """Add commands to a parser. Only the modules of commands among the typed `words` are loaded; if
-    the words name no command, all are loaded.
-    """
+    """Load the modules of the commands among the typed `words`, or all if there is none."""
     installed = _installed(table)
     named = [row for row in installed if not set(row.commands).isdisjoint(words)]
     for module in dict.fromkeys(row.module for row in named or installed):

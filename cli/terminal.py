@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from gossipd.printable import unescaped
 
 COLOURS = {"good": "32", "attention": "33", "problem": "31"}  # SGR parameters, ECMA-48
-# The elapsed time is shown only after this many seconds.
+# The elapsed time is first shown after this many seconds, and then updated at this interval.
 PATIENCE_S = 1.0
 
 
@@ -29,9 +29,7 @@ def painted(text: str, tone: str) -> str:
 
 @contextlib.contextmanager
 def elapsed(doing: str) -> Iterator[None]:
-    """While the block runs, show the word `doing` and the elapsed seconds on a terminal. A block
-    that takes less than PATIENCE_S shows nothing.
-    """
+    """While the block runs, show the word `doing` and the elapsed seconds on a terminal."""
     if not sys.stderr.isatty():
         yield
         return

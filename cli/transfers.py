@@ -1,10 +1,8 @@
 """Moves models between this process's files and a daemon, over the control API's connection.
 
 A path alone would not do, because the daemon may see other files: it may run as a service, in a
-container, or on another machine. `daemon.control.transfers` is the other end.
-
-Daemons before 0.2.0 can only be given a path. After an export by path, this module checks that the
-file has appeared here.
+container, or on another machine. Only daemons before 0.2.0, which cannot transfer files, are still
+given a path. `daemon.control.transfers` is the other end.
 """
 
 from __future__ import annotations
@@ -119,9 +117,7 @@ def fetch_folder(target: Target, folder: Path, **params: Any) -> None:
 
 
 def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> None:
-    """Download a tar archive from the URL `path`, and write its files into a folder. Only plain
-    files are accepted. Raises ControlError, OSError.
-    """
+    """Unpack the tar archive at the URL `path` into a folder. Raises ControlError, OSError."""
     import tarfile  # imported here: few commands need them
 
     from gossipd.system.names import is_name
@@ -141,11 +137,11 @@ def _unpack(target: Target, path: str, params: dict[str, Any], folder: Path) -> 
 
 
 def _can_transfer(target: Target, path: str = "/model") -> bool:
-    """Return whether the daemon offers file transfers at the URL `path`. Raises ControlError, for
-    example if the token does not allow them.
-    """
+    """Return whether the daemon offers file transfers at the URL `path`."""
     with request(target, "OPTIONS", _address(target, path, {})) as response:
-        text_of(target, response, also=404)  # 404 may also mean an unknown job; the next call tells
+        # This raises ControlError for each error but 404, which means an older daemon or an unknown
+        # job. In the second case, the caller's next request fails.
+        text_of(target, response, also=404)
         return response.status != 404
 
 
@@ -169,7 +165,7 @@ class _Body:
         """Read at most `size` bytes; b'' at the end."""
         with connection_errors(self._target):
             piece = self._response.read(size)
-            if not piece and self._response.length:  # http.client does not report this
+            if not piece and self._response.length:  # http.client ignores an early end
                 raise ConnectionError(f"{self._response.length} bytes of the model are missing")
         return piece
 
@@ -179,12 +175,11 @@ def _get(target: Target, path: str, params: dict[str, Any]) -> Iterator[_Body]:
     """Start a download, and yield its body. Raises ControlError."""
     with request(target, "GET", _address(target, path, params)) as response:
         if response.status != 200:
-            result_of(text_of(target, response, also=METHOD_REFUSED))
+            result_of(text_of(target, response, also=METHOD_REFUSED))  # raises the daemon's error
         yield _Body(target, response)
 
 
 def _opened(path: Path) -> BinaryIO:
-    """Open a model file for reading. Raises ControlError."""
     try:
         if not stat.S_ISREG(path.stat().st_mode):
             raise _unreadable(f"{path} is a folder or a device, not a safetensors file")

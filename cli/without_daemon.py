@@ -4,7 +4,7 @@ The command itself needs no change. It gets the address of a child process (`dae
 reads the data directory and answers in the daemon's place. That process ends with the command.
 
 Rules kept here:
-- a daemon that answers is always asked. One that starts or stops is awaited for a while;
+- a daemon that answers is always asked;
 - a daemon at another address (--url, or --socket without a data directory) has no substitute: this
   machine's directory may be another peer's.
 """
@@ -25,7 +25,9 @@ from gossipd.client import MAX_TIMEOUT_S, UNREACHABLE, ControlError, Target, dat
 
 Run = Callable[[Target, argparse.Namespace], None]
 
-HOLDER_S = 10.0  # how long to wait for a daemon that locks the directory but does not answer
+# How long to wait for a daemon that is starting or stopping: it holds the directory's lock, but
+# does not answer.
+HOLDER_S = 10.0
 POLL_S = 0.1
 
 
@@ -41,7 +43,8 @@ def also_without_daemon(run: Run) -> Run:
                 try:
                     return run(target, arguments)
                 except ControlError as error:
-                    # After `gossipctl stop`, the daemon may end during the command.
+                    # After `gossipctl stop`, the daemon may end during the command. Then run the
+                    # command again below, on the directory.
                     if error.exit_code != UNREACHABLE or not _lock_unless_daemon_answers(
                         data_dir, target, stack
                     ):
