@@ -5,10 +5,10 @@ Start reading at `main`, which creates all parts. The first job's id is ''.
 The daemon does not import torch. From the package `learner`, it uses only the modules that are
 listed there as free of torch.
 
-The library python-daemon also has a package called `daemon`, and both may be installed. So this
-file is installed as daemon.py (see setup.py). If Python finds this file first, it also offers that
-library's modules and its class `DaemonContext`. Therefore no module here may be called `daemon` or
-`pidfile`.
+The library python-daemon also has a package called `daemon`, and both may be installed. So that it
+does not overwrite that library's `__init__.py`, this file is installed as daemon.py (see setup.py).
+If Python finds this file first, it also offers that library's modules and its class
+`DaemonContext`. Therefore no module here may be called `daemon` or `pidfile`.
 """
 
 import importlib
@@ -24,8 +24,8 @@ __path__ = pkgutil.extend_path(
 
 
 def __getattr__(name: str) -> object:
-    # Import it only on demand, because a user's own package `daemon` may also have a module of this
-    # name.
+    # Import `daemon.daemon` only on demand, because it may also be a module of a user's own package
+    # `daemon`.
     if name == "DaemonContext" and importlib.util.find_spec("daemon.daemon") is not None:
         return importlib.import_module("daemon.daemon").DaemonContext
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,6 +1,6 @@
 """Watches this machine's network addresses, and tells the other members when they change.
 
-They change in another network, with a cable, or when a VPN comes and goes.
+They change when the machine moves to another network, gets a cable, or starts or ends a VPN.
 
 Rules kept here:
 - Linux reports every change (rtnetlink(7)); elsewhere the addresses are compared now and then;
@@ -71,8 +71,7 @@ async def watch_addresses(node: Node) -> None:
                 if kernel_socket is None:
                     await trio.sleep(COMPARE_S)
                 else:
-                    # The socket's buffer has overflowed with changes, which also means that there
-                    # was a change.
+                    # An OSError means that the socket's buffer has overflowed with changes.
                     with suppress(OSError):
                         await kernel_socket.recv(65536)
                     await trio.sleep(SETTLED_S)

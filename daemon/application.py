@@ -39,9 +39,7 @@ STUDY_API = "gossipd_study.api"
 
 @dataclass(frozen=True, slots=True)
 class ControlServer:
-    """The parts of the control API that a further HTTP listener can share, such as the page's
-    listener.
-    """
+    """The parts of the control API that a further HTTP listener, such as the page's, can share."""
 
     service: Service
     events: EventLog
@@ -87,16 +85,14 @@ class Application:
 
     async def check_approval(self, job: LocalJob, least_records: int) -> None:
         """Raise RpcError if the owner cannot approve the job. `least_records` is a lower threshold
-        for shared statistics that is approved with it, or 0.
+        for small cells that is approved with it, or 0.
         """
 
     async def describe_runs(
         self, job: LocalJob, trained: list[SavedRun], *, with_current: bool
     ) -> list[DescribedRun]:
         """Describe the `trained` runs and the runs that have an answer. If `with_current` is true,
-        include the current run.
-
-        Raises RpcError.
+        include the current run. Raises RpcError.
         """
         if with_current and job.posted is not None:
             raise refused(NO_STUDY)
@@ -105,9 +101,7 @@ class Application:
     # The control API.
 
     def serve(self, server: ControlServer) -> None:
-        """Receive the parts of the control API, with which the application can open further
-        listeners.
-        """
+        """Receive the parts of the control API, for the application's own listeners."""
 
     @contextmanager
     def calling(self, job: LocalJob) -> Iterator[None]:
@@ -128,9 +122,7 @@ class Application:
     @asynccontextmanager
     async def deleting_uploads(self, job: LocalJob) -> AsyncIterator[None]:
         """Keep the page from choosing data during the block. Afterwards, let it forget the job's
-        data.
-
-        Raises OSError.
+        data. Raises OSError.
         """
         yield
 

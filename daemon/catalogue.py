@@ -83,16 +83,14 @@ class Terms:
 
 @dataclass(slots=True)
 class _Added:
-    """An added job, with the state that the first job does not need: cancelling `scope` ends the
-    job, and `ended` is set afterwards.
-    """
+    """An added job. Cancelling `scope` ends it, and `ended` is set afterwards."""
 
     job: LocalJob
     peer: AddedPeer  # this peer's state in the job
     terms: Terms
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
-    # The linked peers that train this job too, and have been greeted.
+    # The neighbours of whose link the job has been told (`dispatcher.linked`).
     met: set[str] = field(default_factory=set)
 
 
@@ -126,8 +124,8 @@ class Catalogue:
             order=lambda: ["", *sorted(self._added)],
             touch=self._touch,
         )
-        # All jobs share the log of sent data, and the check for a restore from a snapshot. Jobs
-        # reach that check through `timeline`.
+        # All jobs share the log of sent data, and (through `timeline`) the check for a restore from
+        # a snapshot.
         self.sent = SentLog(store, self.report)
         self.snapshots = Snapshots(
             store, config.data_dir, self.jobs, on_token_revoked=application.on_token_revoked
@@ -189,8 +187,8 @@ class Catalogue:
         return [job for job in self.shown() if job.is_trained]
 
     def usual(self) -> LocalJob:
-        """Return the job that a client means if it names no job: the only job that this peer
-        trains, or else the first job.
+        """Return the job that a client means if it names none: the first job, unless this peer
+        trains exactly one job, and that is an added one.
         """
         trained = self.trained()
         return trained[0] if len(trained) == 1 and not self.first.is_trained else self.first
@@ -212,7 +210,8 @@ class Catalogue:
             self._nursery.start_soon(self._work, self.first)
             for job_id, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
-                    # This peer trained the job under another key, so announce it again.
+                    # The owner has joined the job, but no notice under this peer's id says so: it
+                    # has changed its key. So announce it again.
                     self._participation.announce(job_id, JobEntry())
                 self._nursery.start_soon(self._run, added)
             for task in (
@@ -234,7 +233,6 @@ class Catalogue:
                 nursery.start_soon(job.save)
 
     async def _run(self, added: _Added) -> None:
-        """Run an added job until its scope is cancelled, and then signal that it has ended."""
         try:
             with added.scope:
                 await self._work(added.job)
@@ -242,7 +240,6 @@ class Catalogue:
             added.ended.set()
 
     async def _work(self, job: LocalJob) -> None:
-        """Run the tasks of a job, which may be the first job or an added job."""
         await adopt_earlier_runs(job)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(job.work)
@@ -350,8 +347,7 @@ class Catalogue:
             await job.stop(not terms.joined)
             return job
         async with self._lock:
-            # Build the job anew with the new terms. Then save and end the old `LocalJob`, and only
-            # then start the new one, so that they never run at the same time.
+            # The old `LocalJob` ends before the new one starts, so that they never run together.
             before = self._added[job.id]
             added = self._open(job.id, terms)
             await added.job.restore()
@@ -361,7 +357,7 @@ class Catalogue:
             await before.ended.wait()
             self._places.want(job.id, None)  # the old job no longer needs a time slice
             await self._begin(added)
-        # Mark that the owner has left, so that a restore from an older snapshot is detected.
+        # With this mark, a restore of a snapshot from before the owner left is detected.
         if not terms.joined:
             self.snapshots.mark()
         return added.job
@@ -380,12 +376,9 @@ class Catalogue:
             self._overlay.describe_me(learner=joined)
 
     async def _begin(self, added: _Added) -> None:
-        """Register an added job, tell the members whether this peer trains it, start it, and store
-        its terms.
-        """
+        """Start an added job, announce whether this peer trains it, and store its terms."""
         job = added.job
         self._added[job.id] = added
-        # A `JobEntry` says that this peer trains the job, and None says that it does not.
         self._participation.announce(job.id, JobEntry() if job.config.learner.enabled else None)
         assert self._nursery is not None
         self._nursery.start_soon(self._run, added)
@@ -425,7 +418,6 @@ class Catalogue:
         if isinstance(note, AverageNote):
             self.averages.on_note(peer, note)
             return
-        # A note without the envelope `InJob` belongs to the first job.
         if not isinstance(note, InJob):
             self.first.dispatcher.on_note(peer, note)
             return
@@ -449,7 +441,6 @@ class Catalogue:
         self._overlay.send_note(peer, NOTES.encode(InJob(job_id, NOTES.encode(JobRequest()))))
 
     def _accept_new_job(self, peer: str, job_id: str, offer: JobOffer) -> None:
-        """Keep a new job, if its leader may submit it."""
         if len(self._added) >= MAX_KNOWN:
             return
         added = self._open(job_id, Terms())
@@ -466,7 +457,7 @@ class Catalogue:
         self._ask_for(peer, job_id)
 
     def linked(self, peer: str) -> None:
-        """Greet a neighbour in all jobs, because a link to it has come up."""
+        """Tell all jobs that a link to a neighbour has come up."""
         self.first.dispatcher.linked(peer)
         self.averages.follow_links(peer)
         if self._overlay.version_of(peer) >= JOBS_SINCE:
@@ -514,8 +505,8 @@ def has_revoked_leader(job: LocalJob) -> bool:
 def _is_shown(job: LocalJob) -> bool:
     """Whether an added job is listed.
 
-    The orders of a revoked member do not count any more. But a job that such a member has ordered
-    to be removed does not return because of the revocation.
+    A job whose leader was revoked stays listed. The orders of a revoked member no longer count, so
+    `is_removed` ignores its order to remove the job. But that job must not return to the list.
     """
     if job.posted is None:
         return False
@@ -539,8 +530,8 @@ def _config_of(config: Config, job_id: str, terms: Terms) -> Config:
     learner = replace(
         config.learner, enabled=terms.joined and config.learner.enabled, script=terms.script
     )
-    # These paths are by default inside the data directory, which changes below. Fix them now, so
-    # that all jobs have the same control socket and tokens.
+    # By default these paths are relative to the data directory, which changes below. Write them
+    # out, so that all jobs have the same control socket and tokens.
     control = replace(
         config.control,
         socket=str(config.control_socket),

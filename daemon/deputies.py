@@ -1,13 +1,11 @@
 """Gives the network's key to a deputy, so that the network outlives its founder's machine.
 
-A deputy gets the authority's private key in a notice. With it, the deputy can later certify itself
-as a founder (`Credentials.take_over`), so no member has to be invited again.
+The network's key is the authority's private key. With it, the deputy can later certify itself as a
+founder (`Credentials.take_over`), so no member has to be invited again.
 
 Rules kept here:
-- the founder encrypts the key for each deputy. A deputy that is away gets it later, from any
-  member;
-- a deputy checks that the key is its network's key, keeps it in `deputy.key` (mode 0600), and tells
-  all members;
+- the key travels in a notice, so a deputy that is away gets it later, from any member;
+- a deputy checks that the key is its network's key, and keeps it in `deputy.key` (mode 0600);
 - a key cannot be taken back: a peer that has had it can certify members until the network ends.
 """
 
@@ -32,9 +30,7 @@ RETRY_S = 60.0  # the pause before the next try, if the key could not be stored
 
 
 def appoint(node: Node, peer: str) -> None:
-    """Make a member a deputy: encrypt the authority's key for it, and publish that. Only the
-    founder can do this.
-    """
+    """Publish the network's key, encrypted for this member. Only the founder can do this."""
     entry = node.overlay.members.get(peer)
     key = node.credentials.authority_key
     assert entry is not None
@@ -70,7 +66,7 @@ async def take_appointment(node: Node) -> None:
 
 
 def _take_key_if_offered(node: Node) -> None:
-    """Decrypt and store the authority's key, if a founder's notice has it for this peer."""
+    """Decrypt and store the network's key, if a founder's notice has it for this peer."""
     credentials = node.credentials
     me = node.overlay.my_id
     for notice, sealed_keys in node.catalogue.notices.read_signed(DEPUTIES):

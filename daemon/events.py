@@ -10,9 +10,7 @@ Rules kept here:
   crash among them;
 - a reader with a cursor gets every later event, or else a `gap` in place of the lost ones. That
   holds for polls and subscriptions alike. The log keeps only a cursor for each subscriber, and
-  never waits for a slow subscriber, which may therefore get a gap too;
-- if a reader asks for only the newest N events (`newest`), the older events are not lost, so
-  leaving them out causes no gap.
+  never waits for a slow subscriber, which may therefore get a gap too.
 """
 
 from __future__ import annotations
@@ -161,30 +159,24 @@ class EventLog:
         number of the last event that it stands for, so the next call does not repeat it.
         """
         # A cursor outside this process's range of numbers is from before a restart of the daemon.
-        # It is not known how many events were lost then. Return a gap, and then all events since
-        # the start.
+        # It is not known how many events were lost then.
         if cursor > 0 and not self.start_seq <= cursor <= self.newest_seq:
             restart = self._gap(self.start_seq, "restart", lost=0)
             return [restart, *self.since(self.start_seq, prefix=prefix)]
-        # Collect the events after the cursor. Each kind is read from its newest event backwards.
         events: list[Event] = []
         for kind, kept in self._events.items():
             if kept[-1].seq > cursor and kind.startswith(prefix):
                 events += takewhile(lambda event: event.seq > cursor, reversed(kept))
         events.sort(key=_number)
-        # A reader without a cursor has seen nothing yet, so it is told of no loss.
         if cursor <= 0:
             return events
 
-        # For each wanted kind that has lost events after the cursor: the number of its last lost
-        # event.
         dropped = [
             seq for kind, seq in self._dropped.items() if seq > cursor and kind.startswith(prefix)
         ]
         if dropped:
             # Without a prefix, the count is exact: the events since the cursor, minus those that
-            # are kept. With a prefix, only a lower bound is known: one event for each kind in
-            # `dropped`.
+            # are kept. With a prefix, it is a lower bound: one for each kind that has lost any.
             lost = len(dropped) if prefix else self.newest_seq - cursor - len(events)
             gap = self._gap(max(dropped), "overflow", lost=lost)
             insort(events, gap, key=_number)
@@ -208,7 +200,10 @@ class EventLog:
 
 
 def newest(events: list[Event], limit: int) -> list[Event]:
-    """Return the newest `limit` of these events, plus all gaps, so that a limit hides no loss."""
+    """Return the newest `limit` of these events, plus all gaps, so that a limit hides no loss.
+
+    The events that are left out are not lost, so they cause no new gap.
+    """
     numbers = [event.seq for event in events if event.kind != "gap"]
     left_out = set(numbers[: max(0, len(numbers) - limit)])
     return [event for event in events if event.seq not in left_out]

@@ -40,9 +40,7 @@ def was_upgraded() -> bool:
 
 
 class _Guard:
-    """An import hook for `sys.meta_path`. It finds no module itself, but raises Upgraded for
-    gossipd's modules after an upgrade.
-    """
+    """An import hook that finds no module itself, and can only refuse one."""
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         if name.partition(".")[0] in (*PACKAGES, "gossipd") and was_upgraded():
@@ -53,8 +51,6 @@ _GUARD = _Guard()
 
 
 def guard_imports() -> None:
-    """Make each further import of gossipd's modules raise Upgraded once the installation has
-    changed.
-    """
+    """Make imports of gossipd's modules raise Upgraded once the installation has changed."""
     if _GUARD not in sys.meta_path:
         sys.meta_path.insert(0, _GUARD)

@@ -1,7 +1,7 @@
 """Adds the option `--job NAME` to the gossipctl commands that a message suggests to the user.
 
-Without the option, a command such as `gossipctl job approve` means the network's first job,
-whichever job the advice was about.
+Without the option, a command such as `gossipctl job approve` means the peer's default job
+(`Catalogue.usual`), whichever job the advice was about.
 
 All advice is written without the option. Only this module adds it, when the text leaves its job: in
 the job's state, events and status, in the doctor's results, and in the errors of API methods.

@@ -26,10 +26,10 @@ def is_undecided(config: Config, store: Store, credentials: Credentials) -> bool
     overlay = config.overlay
     if overlay.listen or overlay.advertise or overlay.join or overlay.insecure or store.get("host"):
         return False
-    # `gossipd run` also writes the background log, so exclude it by its lock file.
+    # A background log shows that `gossipd open` has started this daemon. But `gossipd run` writes
+    # one too, so first rule that out by its lock file.
     if (config.data_dir / LAUNCHER_LOCK).exists():
         return False
-    # The background log shows that `gossipd open` has started this daemon.
     return credentials.is_founder and config.background_log.exists()
 
 

@@ -108,8 +108,8 @@ async def run_node(
                 previous: Node | None = None
                 # Each pass runs one node. The control API stays open from one node to the next.
                 while previous is None or previous.wants_restart:
-                    # Keep the settings that were reloaded.
-                    config = config if previous is None else previous.config
+                    config = config if previous is None else previous.config  # may be reloaded
+                    # The audit log gets the protective settings that differ from the defaults.
                     await note_policy(config, Config())
                     async with _open_node(config, store, credentials, control, read_config) as node:
                         await _serve_control(control, node)
@@ -311,11 +311,7 @@ async def _join_network(
 
 
 def _own_entry(config: Config, store: Store, credentials: Credentials, network: str) -> MemberEntry:
-    """Build this peer's entry for the member table.
-
-    At each start its incarnation increases by a random step. So two daemons with copies of the same
-    data directory get different incarnations, and notice each other.
-    """
+    """Build this peer's member entry with a raised incarnation, and store its values."""
     peer_id = credentials.peer_id
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     name = config.node.name or store.get("name") or config.display_name

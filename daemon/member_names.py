@@ -4,8 +4,8 @@ A word means the first of these that applies:
 1. a whole id, which only the holder of the key can have;
 2. a site, which only an issuer can put into a certificate. It means the member that is certified
    for it, and no member while there is none;
-3. a name that a member has chosen, or the beginning of an id. Any member can choose any name, so
-   neither has priority.
+3. a name that a member has chosen, or the beginning of an id. Neither of the two has priority over
+   the other, because any member can choose any name.
 
 A word that fits several members is refused. A revoked member is ignored if another member fits. An
 absent member is not ignored: after a machine was set up again, its name may mean the lost member or
@@ -112,9 +112,7 @@ class MemberNames:
         return prefix if matches == {peer} and prefix not in self._sites else peer
 
     def _certified_for(self, site: str) -> list[KnownMember]:
-        """Return the members that are certified for a site. Raises NameRefused if there
-        are none.
-        """
+        """Return the members that are certified for a site. Raises NameRefused if there is none."""
         members = [member for member in self._members.values() if not member.is_revoked]
         exact = [member for member in members if member.site == site]
         if certified := exact or [m for m in members if m.site.casefold() == site.casefold()]:
@@ -133,7 +131,7 @@ class MemberNames:
 
     def _listed(self, members: Sequence[KnownMember]) -> str:
         """Describe members so that a user can choose among them. The live members come first."""
-        # A word and not the overlay's enum: gossipctl imports this module, and needs no overlay.
+        # "alive" is a plain string, so that gossipctl need not import the overlay's enum.
         ordered = sorted(members, key=lambda member: (member.state != "alive", member.peer))
         entries = []
         for member in ordered[:MAX_LISTED]:

@@ -4,13 +4,13 @@ The database's `user_version` is the version of the whole directory. Rules kept 
 - every release has a version of its own, even if it converts nothing. It may store jobs and
   checkpoints that the release before cannot read, so there must be a copy to go back to;
 - a directory of a later version is refused and not changed;
-- before the first step, a copy is kept for the version before (`storage.kept`);
+- before the first step, a copy of the old data is kept (`storage.kept`);
 - every step can be repeated, and the version is written last. If the daemon is killed during a
   migration, its next start completes it.
 
 The versions:
 - 0: all directories before they had a version. A run's name contained the digest of its job as the
-  program wrote it, which changed with every new setting;
+  running release wrote it out, so the name changed whenever a release added a setting;
 - 1: a run's name contains the digest of its job as it was submitted;
 - 2: a job needs the owner's approval. The job that was there before gets it;
 - 3: each notice has a row of its own. Before, a job had one list of them;
@@ -156,10 +156,9 @@ def _old_name(run: str, names: Iterable[str]) -> str:
     """Return the name that the current `run` had in version 0; '' if it is already called `run`, or
     is not in `names`.
 
-    Among several jobs with the same version number, the job with the highest digest was the current
-    job.
+    A name is the job's version and its digest, as in "3-1f…". Of several names with the same
+    version, the one with the highest digest was current.
     """
-
     version = run.partition("-")[0]
     same_version = [name for name in names if name.partition("-")[0] == version]
     return "" if run in same_version else max(same_version, default="")

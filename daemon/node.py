@@ -61,13 +61,8 @@ class Node:
         start_learner: Callable[[Config], StartLearner],
         clock: Callable[[], float] = time.time,
     ) -> None:
-        """Some of the arguments:
-        - `keeper`: stores the known members and the revocations.
-        - `transport`: carries the overlay's links.
-        - `signer`: signs for this member; None in a network without certificates.
-        - `control_binds`: the addresses of the control API.
-        - `read_config`: reads the configuration again.
-        - `start_learner`, `clock`: passed on to `Catalogue`.
+        """`keeper` stores the known members and the revocations. `signer` is None in a network
+        without certificates. `control_binds` are the addresses of the control API.
         """
         self._read_config = read_config
         self.overlay = overlay
@@ -89,9 +84,8 @@ class Node:
             start_learner=start_learner,
             clock=clock,
         )
-        # `site_tickets` knows for which site each ticket was made. The registrar makes and redeems
-        # tickets, and lets a ticket's holder see a job before joining (`show_job`). A network
-        # without certificates has no registrar.
+        # The registrar makes and redeems tickets, and lets a ticket's holder see a job before
+        # joining. `site_tickets` knows for which site each ticket was made.
         show_job = partial(preview, self.catalogue)
         self.site_tickets = sites = SiteTickets(
             credentials, store, overlay, self.catalogue, self.exclude
@@ -175,7 +169,7 @@ class Node:
         return next(iter(self.overlay.links), None)
 
     def replaced_by(self, node: Node) -> None:
-        """Record the node that has taken the place of this node."""
+        """Hand the new node to the tasks that wait in `successor`."""
         self._successor = node
         self._replaced.set()
 
@@ -225,7 +219,6 @@ class Node:
         config = config or self.read_config_again()
         if config is None:
             return
-        # Settings that cannot change while the daemon runs are listed in `needs_restart`.
         self.config, needs_restart = reloaded(self.config, config)
         logging.getLogger().setLevel(self.config.node.log_level.upper())
         self.catalogue.reconfigure(self.config)
@@ -239,9 +232,7 @@ class Node:
 
 
 def _apply_limits(overlay: Overlay, settings: OverlaySettings) -> None:
-    """Pass the owner's limits for relaying and bandwidth to the overlay. The settings give
-    bandwidth in Mbit/s, and the overlay takes bytes per second.
-    """
+    """The settings give bandwidth in Mbit/s, and the overlay takes bytes per second."""
     overlay.limit_relaying(settings.relay)
     bytes_per_mbit = 1e6 / 8
     overlay.limit_bandwidth(

@@ -1,8 +1,8 @@
 """Lets a node enter its network, save the member table regularly, and leave the network.
 
 A job on the daemon's command line is posted only if the network has no job yet. A peer that joins
-an existing network learns that only some seconds after its first link, so its job is deferred until
-then.
+an existing network learns that only from a neighbour. So its job is deferred until it has a link,
+and has run for OFFER_AFTER_S.
 """
 
 from __future__ import annotations
@@ -24,7 +24,6 @@ from overlay.machine.events import Join
 log = logging.getLogger("gossipd")
 
 SAVE_MEMBERS_S = 1.0
-# A joining peer with its own job waits this long to learn whether the network has a job.
 OFFER_AFTER_S = 3.0
 LEAVE_TIMEOUT_S = 4.0
 
@@ -40,7 +39,6 @@ async def enter_network(node: Node, job: Job | None) -> None:
         overlay.step(Join(addresses))
     posted = node.catalogue.first.posted
     has_no_job = job is None and posted is None
-    # A founder that runs a training script, and has no job, gets the default job for scripts.
     if has_no_job and node.config.learner.script and node.credentials.is_founder:
         job = default_script_job()
     if job is None:
@@ -61,8 +59,8 @@ async def keep_members(node: Node) -> None:
     began = trio.current_time()
     while True:
         await trio.sleep(SAVE_MEMBERS_S)
-        # `keeper` stores the member table. If the clock was wrong at the start, it has held back
-        # the members whose certificates seemed invalid. Add them once they are valid.
+        # If the clock was wrong at the start, `keeper` has held back the stored members whose
+        # certificates seemed invalid. Add them once they are valid.
         if node.signer is not None and (now_valid := node.keeper.returned(node.signer)):
             log.info("%d members have valid certificates now: the clock was set", len(now_valid))
             node.overlay.remember(now_valid)

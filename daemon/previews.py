@@ -44,9 +44,7 @@ async def preview(catalogue: Catalogue, name: str, ticket: str) -> Preview:
 
 
 def _offered(catalogue: Catalogue) -> list[LocalJob]:
-    """List the jobs that a new member gets: all jobs except the added jobs whose leader was
-    revoked.
-    """
+    """List the jobs that a new member gets."""
     return [job for job in catalogue.shown() if not (job.id and has_revoked_leader(job))]
 
 
@@ -54,7 +52,7 @@ def _chosen(catalogue: Catalogue, name: str) -> LocalJob:
     """Choose the job to show. Raises Denied.
 
     Without a name, that is the network's first job, which a new member trains. If there is no first
-    job, it is the only job.
+    job, there must be exactly one added job.
     """
     shown = _offered(catalogue)
     if not shown:

@@ -6,8 +6,6 @@ Rules kept here:
 - no label takes more than a few dozen values over weeks. So metrics by peer are only in the control
   API;
 - a metric of a job has the label `job_name` for each added job that this peer trains;
-- while one job expects rounds, the time of the last round is NaN for each job that expects no
-  rounds (`_hide_resting`);
 - the names that the first release served are still served, beside the names that replaced them.
 """
 
@@ -85,7 +83,6 @@ def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _refused(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
-    """Count the neighbours' models that were refused, by cause."""
     counts: dict[tuple[str, ...], Value] = {}
     for (_, cause), count in _refused_by_peer(job).items():
         counts[cause,] = (counts.get((cause,)) or 0) + (count or 0)
@@ -105,9 +102,7 @@ def _reported(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 def _worst(
     choose: Callable[[Iterable[float]], float], read: Callable[[Link], Value]
 ) -> Callable[[Node], Value]:
-    """Make a function that reads a value from each link to a neighbour, and returns the worst value
-    according to `choose`.
-    """
+    """Make a function that `read`s each link's value, and lets `choose` pick the worst."""
 
     def of(node: Node) -> Value:
         known = [value for link in node.overlay.links.values() if (value := read(link)) is not None]
@@ -200,6 +195,8 @@ _PROCESS = ProcessCollector(registry=None)  # CPU time, memory and open files, u
 
 @dataclass(frozen=True, slots=True)
 class _Collected:
+    """Metrics in the form that `generate_latest` takes."""
+
     metrics: list[Metric]
 
     def collect(self) -> list[Metric]:
@@ -212,7 +209,7 @@ def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
 
     This is for owners who still use the Prometheus alert GossipdNoRound of release 0396abb, which
     does not know the label `job_name`. That alert fires if any job expects rounds and any job's
-    last round is old, so a resting job would set it off. Leaving out the value would not help: for
+    last round is old, so a paused job would set it off. Leaving out the value would not help: for
     a first job without one, the alert uses the start of the process. NaN never counts as old.
     """
     if not any(job.local.progress.state.expects_rounds for job in jobs):

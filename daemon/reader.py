@@ -14,8 +14,9 @@ Rules kept here:
 - it works on a copy of the database, which it converts if an earlier version wrote it. Checkpoints
   are read where they are;
 - it offers only the API methods that are marked with `WithoutDaemon`: methods that read, exports,
-  the deletion of checkpoints, and withdrawals. (If a withdrawal needed a daemon, that daemon would
-  begin to train first.) Beyond that, it writes only the audit log, and an entry in the database if
+  the deletion of checkpoints, and withdrawals. A withdrawal must work here, because a daemon that
+  was started for it would begin to train first;
+- beyond what these methods change, it writes only the audit log, and an entry in the database if
   hashes of the data were deleted.
 """
 
@@ -114,7 +115,7 @@ class Reader:
         """
         self.node = node
         self._unrecorded = unrecorded
-        # Not strict, because the disk may be read-only.
+        # The disk may be read-only, so a call goes on if its audit entry cannot be written.
         self._auditor = Auditor(data_dir, is_strict=False)
 
     async def methods(self, job: str) -> Mapping[str, Method]:
@@ -185,6 +186,7 @@ def _without_download(method: Method, job: LocalJob) -> Method:
             needs_data = evaluates or not read_meaning(saved.newest)
             source = settings.data.source
             accessed = settings.local_names(own_data=bool(config.data.source))
+            # The data set must be one that gossipd downloads, and the job must really use it.
             if needs_data and DOWNLOADS.get(source) in accessed:
                 folder = TORCHVISION[source]
                 if not (config.datasets / folder).is_dir():
@@ -198,7 +200,9 @@ def _without_download(method: Method, job: LocalJob) -> Method:
 
 @asynccontextmanager
 async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
-    """Read the configuration's data directory. `folder` is empty. Raises one of FAILURES."""
+    """Yield a reader of the configuration's data directory. `folder` is an empty one for temporary
+    files. Raises one of FAILURES.
+    """
     data_dir = config.data_dir
     # If the directory has no key, a new key is made. Put it into the temporary folder, because it
     # must not stay.

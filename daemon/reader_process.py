@@ -43,7 +43,6 @@ def open_reader_process(
         assert process.stdin is not None
         assert process.stdout is not None
         try:
-            # The process first prints one line, with its socket or with an error.
             greeting = json.loads(process.stdout.readline() or "{}")
             if "socket" not in greeting:
                 raise unreadable(

@@ -35,6 +35,5 @@ async def keep_notifying(node: Node) -> None:
     watchdog_s = int(os.environ.get("WATCHDOG_USEC", "0")) / 1e6
     while True:
         notify("WATCHDOG=1", f"STATUS={headline(node, node.catalogue.usual()).sentence}")
-        # systemd recommends a keep-alive every half of the watchdog's interval. That interval is 0
-        # if there is no watchdog.
+        # systemd recommends two keep-alives in each interval of the watchdog; 0 means no watchdog.
         await trio.sleep(min(STATUS_S, watchdog_s / 2 or STATUS_S))

@@ -28,8 +28,8 @@ async def handle_signals(
     stop_with_console()
     with trio.open_signal_receiver(*STOP, *RELOAD) as signals:
         task_status.started()
-        # Count signals, and do not use `node.stopping`. `gossipd run` may have stopped the daemon
-        # through the API, and a batch scheduler's SIGTERM after that must not interrupt the saving.
+        # `node.stopping` would not do: `gossipd run` may have stopped the daemon through the API,
+        # and a batch scheduler's first SIGTERM after that must not interrupt the saving.
         was_signalled = False
         async for number in signals:
             await note(node.config.data_dir, "signal", name=signal.Signals(number).name)

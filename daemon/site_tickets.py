@@ -1,7 +1,9 @@
 """Makes sure that each site of a study is represented by the right member.
 
-A member gets its site in its certificate, by redeeming a ticket that was made for that site. The
-founder takes the first site of its own roster.
+A member gets its site in its certificate, by redeeming a ticket that was made for that site. A
+leader without a site takes the first one on the roster that it has submitted, without a ticket. The
+founder certifies itself for that site. Another issuer gets it with a renewed certificate from the
+founder, but only if the founder does not train.
 
 Rules kept here:
 - a site has one valid ticket at each issuer, for one use: a new ticket cancels the previous ticket;
@@ -9,9 +11,7 @@ Rules kept here:
   used. Only the founder can revoke every member, so only the founder invites a replacement;
 - an existing member that uses a ticket keeps its site. If the ticket is for a site, the member also
   keeps its role;
-- if the founder does not train, an issuer gets the first site of its own roster in the same way. It
-  renews its certificate, and the founder adds the site;
-- issuers tell all members which sites are invited and which have joined, but no secret;
+- issuers tell all members which sites are invited and which have joined, but no ticket's secret;
 - the site is stored beside its ticket, under a key that earlier releases ignore. After a downgrade,
   such a ticket admits a member without a site.
 """
@@ -104,7 +104,6 @@ class SiteTickets:
             raise InvitationRefused(problem)
         listed = self.listed()
         members = self._sites.members_of(site)
-        # Refuse a name that looks like a misspelling of a listed site.
         if site not in listed and not members and (meant := self._misspelt_site(site, listed)):
             remedy = Remedy(
                 "If it is another site, add it to study.sites first, and submit the job again",
@@ -117,10 +116,8 @@ class SiteTickets:
                     page=f"“{site}” is not a site of the study; did you mean “{meant}”?",
                 )
             )
-        # Refuse a ticket that would replace a member that must not be replaced.
         if reason := self._why_not_replaced(members):
             raise InvitationRefused(reason.prefixed(f"{site} has a member already: "))
-        # The ticket is allowed. Warn if it replaces a member, or if no job lists its site.
         if members:
             return Message(
                 f"{site} has a member already ({short(members[0])}). It is revoked when another"
@@ -178,8 +175,8 @@ class SiteTickets:
         """Store that the ticket with this hash is for a site. Raises StoreFailed."""
         async with self._lock:
             others = {name: entry for name, entry in self._tickets.items() if name != site}
-            # Cancel the tickets that no longer fit into the list. A ticket whose site is forgotten
-            # would admit a member without a site.
+            # Cancel the site's previous ticket, and the oldest ones above MAX_PUBLISHED. If those
+            # were only forgotten here, they would admit members without a site.
             dropped = [*others][: max(0, len(others) + 1 - MAX_PUBLISHED)]
             for name in {site, *dropped} & self._tickets.keys():
                 await self._store.in_thread(self._store.cancel_invitation, self._tickets[name][0])
@@ -235,8 +232,6 @@ class SiteTickets:
         # The number of restores from a snapshot. Each restore cancels all tickets.
         restore_count = snapshots.count
         while True:
-            # Step 1: get this peer's own site into its certificate, if that is due. After a
-            # refusal, try again with a growing delay.
             site = self._own_site_to_take()
             if site and trio.current_time() >= retry_at:
                 try:
@@ -250,8 +245,6 @@ class SiteTickets:
                         log.warning(NO_SITE, site, error, shell.quote(site))
                     retry_at = trio.current_time() + retry_s
                     retry_s = min(2 * retry_s, LOOK_S)
-            # Step 2: publish which sites this peer has invited, and read which the other issuers
-            # have.
             if self._open_tickets is None or restore_count != snapshots.count:
                 restore_count = snapshots.count
                 self._open_tickets = self._unused()
@@ -261,9 +254,8 @@ class SiteTickets:
                 await self._catalogue.news()
 
     def _own_site_to_take(self) -> str:
-        """Return the first site of this peer's own roster if it should take that now, or ''."""
+        """Return the site for which this peer should now get a certificate, or ''."""
         credentials = self._credentials
-        # Only an issuer can take a site, and only if it has no site yet and is no deputy.
         if (
             not credentials.may_enrol
             or credentials.deputy_key is not None
@@ -273,8 +265,6 @@ class SiteTickets:
         site = self._free_first_site(credentials.peer_id, self._catalogue.trained())
         if not site or credentials.is_founder:
             return site
-        # An issuer that is not the founder gets the site only from a live founder that does not
-        # train.
         non_training = [entry for entry in self._overlay.members.live() if not entry.learner]
         has_such_founder = any(read_chain(entry.chain).role == "founder" for entry in non_training)
         return site if has_such_founder else ""

@@ -2,9 +2,9 @@
 
 Theory of operation. Nothing in the directory itself can show such a restore. But the other members
 keep what this peer has signed, and return it on each new link. Such a signed message is a job that
-this peer has submitted, or its notice on a binding topic (`daemon.job.posting.own_notices`). If the
-store does not know one of them, the store must be older than that message. It is then treated like
-a restored backup (`daemon.storage.stale_state`).
+this peer has submitted, or one of its binding notices, such as a withdrawal
+(`daemon.job.posting.own_notices`). If the store does not know one of them, the store must be older
+than that message. It is then treated like a restored backup (`daemon.storage.stale_state`).
 
 Many changes leave no such message: a ticket is used, a member is blocked, privacy budget is spent.
 And the notices about a run are deleted when that run is replaced. So each such change is followed
@@ -12,8 +12,7 @@ by a *change mark*: a notice with a random text, which belongs to no run. It sho
 something has changed here, but not what.
 
 Rules kept here:
-- the jobs stop at once, even if the store cannot be written;
-- a signed message from before the last restore proves nothing new;
+- when a restore is detected, the jobs stop at once, even if the store cannot be written;
 - a change mark that cannot be sent yet is stored, and sent with the next link.
 """
 
@@ -43,8 +42,8 @@ log = logging.getLogger("gossipd")
 
 MARK_DUE = "mark_due"  # the store's key that is 'yes' while a change has no mark yet
 MARKED_EVENTS = ("invitation.made", "invitation.cancelled", "member.enrolled")
-# The pause after a mark that several changes share. The times of notices are whole seconds, and
-# must rise.
+# The pause after a mark of `mark_soon`. Each mark needs a later time than the last one, in whole
+# seconds, so faster marks would get times in the future.
 PAUSE_S = 1.0
 RETRY_S = 10.0  # the pause between two tries while the disk is full
 # This text does not advise an approval, because the notice of an earlier withdrawal may still be on
@@ -59,10 +58,7 @@ SET_BACK = (
 
 
 class Snapshots:
-    """Sends the change marks and handles unknown signed messages, for all jobs of a peer.
-
-    The jobs call it through the interface `Timeline`.
-    """
+    """Sends the change marks and handles unknown signed messages, for all jobs (`Timeline`)."""
 
     def __init__(
         self,
@@ -114,7 +110,8 @@ class Snapshots:
     def on_unknown_notice(self, notice: Notice) -> None:
         """Call `on_unknown_signature` for a notice, unless any job knows that notice.
 
-        A Byzantine member could return it in another job, without the signature that names its own.
+        All jobs are asked, because a Byzantine member could fake a restore: it could remove the
+        signature that ties a notice to its job, and return the notice in another job.
         """
         if all(job.notices.own_notices.is_unknown(notice) for job in self._jobs()):
             self.on_unknown_signature(notice.proof.at)

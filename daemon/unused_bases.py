@@ -8,8 +8,7 @@ from daemon.catalogue import Catalogue
 from daemon.job.local_job import LocalJob
 from daemon.job.training.checkpoint_folders import saved_runs
 
-# The time between two checks.
-LOOK_S = 600.0
+LOOK_S = 600.0  # the time between two checks
 
 
 async def keep_bases_tidy(catalogue: Catalogue) -> None:
@@ -35,9 +34,7 @@ async def remove_unused_bases(catalogue: Catalogue) -> int:
 
 
 def _of_saved_runs(jobs: list[LocalJob]) -> set[str]:
-    """Return the digests of the bases that saved runs need. A run's model is useless without its
-    base.
-    """
+    """Return the digests of the saved runs' bases, without which their models are useless."""
     saved = (run for job in jobs for run in saved_runs(job.config.data_dir))
     # Parsing a job takes long, so parse only the jobs whose text has the key "pinned", which
     # describes a base.
