@@ -55,20 +55,20 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
     """
     import difflib  # imported here: --help should not wait for it
 
-    programs: dict[str, str] = {}  # for each command, the program that has it
+    program_of: dict[str, str] = {}  # for each command, the program that has it
     if program in PROGRAMS:
         names = {"gossipd": [*command_names(GOSSIPD), "lab"], "gossipctl": command_names(GOSSIPCTL)}
         for other in PROGRAMS:
-            programs |= dict.fromkeys(names[other], other)
+            program_of |= dict.fromkeys(names[other], other)
         declared = names[program]  # the parser may know only the typed commands
-    programs |= dict.fromkeys(declared, program)
+    program_of |= dict.fromkeys(declared, program)
     place = words.index(word) if word in words else 0
     later = words[place + 1 :]
     # In `gossipd --name alice start`, argparse takes "alice" for the command. Suggest the same
     # words with the real command in front.
     is_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
-    if is_value and (command := next((other for other in later if other in programs), None)):
-        meant = [programs[command], *later[later.index(command) :]]
+    if is_value and (command := next((other for other in later if other in program_of), None)):
+        meant = [program_of[command], *later[later.index(command) :]]
         meant += words[: place + 1 + later.index(command)]
         return f"options follow the command; did you mean '{' '.join(meant)}'?"
 
@@ -79,8 +79,8 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
     # A script suggests `gossipd run`, unless the word is a typo, as in `gossipd lcoal train.py`.
     if script and (word == script or not difflib.get_close_matches(word, declared)):
         return f"{unknown}; did you mean 'gossipd run {script}'?"
-    if nearest := difflib.get_close_matches(word, programs, n=1):
-        return f"{unknown}; did you mean '{programs[nearest[0]]} {nearest[0]}'?"
+    if nearest := difflib.get_close_matches(word, program_of, n=1):
+        return f"{unknown}; did you mean '{program_of[nearest[0]]} {nearest[0]}'?"
     return f"{unknown}; '{program} --help' lists the commands"
 
 

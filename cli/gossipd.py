@@ -22,9 +22,9 @@ def main(argv: list[str] | None = None) -> int:
     if words[:1] == ["lab"]:
         _become_lab(words[1:])
         return 0
-    known = parser(() if is_completing() else words[:1])
-    complete(known)
-    arguments = known.parse_args(words, argparse.Namespace(words=words))
+    command_parser = parser(() if is_completing() else words[:1])
+    complete(command_parser)
+    arguments = command_parser.parse_args(words, argparse.Namespace(words=words))
     escape_output()
 
     from learner.schema import SchemaError  # after --help, which should not wait for it

@@ -43,11 +43,11 @@ def ask_about(folder: Path, question: Question[Answer]) -> Answer:
     # "not_prevented" lists the gaps in the daemon's sandbox, and `not_prevented()` those in ours.
     about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
     limits = about.get("reach")
-    here = not_prevented()
-    if limits and (more := [gap for gap in here if gap not in about.get("not_prevented", here)]):
+    ours = not_prevented()
+    if limits and (gaps := [gap for gap in ours if gap not in about.get("not_prevented", ours)]):
         raise ControlError(
             REFUSED,
-            f"the job brings code, and this machine cannot keep it from {' and '.join(more)};"
+            f"the job brings code, and this machine cannot keep it from {' and '.join(gaps)};"
             " run this command on the daemon's machine",
         )
     reach = (

@@ -154,8 +154,8 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
         lines.append(f"# BRINGS CODE, {brought['file']}; read it with: gossipctl job code")
         del answer["job"]["model"]["code"]
     lines = [text_with_job(comment, chosen) for comment in lines]
-    plain = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
-    lines += [f"{key} = {toml_value(value)}" for key, value in plain.items()]
+    top_level = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
+    lines += [f"{key} = {toml_value(value)}" for key, value in top_level.items()]
     for name, section in answer["job"].items():
         if name == "plan" and answer.get("has_plan") and section == asdict(PlanSettings()):
             lines += ["", "# The job leaves its plan to gossipd, as with plan.auto = true."]
@@ -170,9 +170,9 @@ def _share(target: Target, arguments: Arguments) -> None:
         least = scales_answer.get("least", 200)  # the limit of older daemons
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
-    reach = "Pooled, they go into the job, which also members outside a closed study get."
+    who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."
     question = "Send these rounded figures to the other members?"
-    _confirm(f"{figures(scales_answer)}\n\n{reach}", question, arguments)
+    _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, arguments)
     params = {"run": scales_answer["run"], "figures": scales_answer["figures"]}
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
 

@@ -190,7 +190,7 @@ def mlflow_names(names: Iterable[str]) -> dict[str, str]:
     one that was valid already stays unchanged, and the other gets a number.
     """
     accepted = {name: _accepted(name) for name in names}
-    written = {}
+    unique = {}
     taken = set()
     for name in sorted(accepted, key=lambda name: name != accepted[name]):
         candidate = accepted[name]
@@ -199,8 +199,8 @@ def mlflow_names(names: Iterable[str]) -> dict[str, str]:
             number += 1
             candidate = f"{accepted[name][: MAX_NAME - 10]}-{number}"
         taken.add(candidate.casefold())
-        written[name] = candidate
-    return {name: written[name] for name in accepted}
+        unique[name] = candidate
+    return {name: unique[name] for name in accepted}
 
 
 def _accepted(name: str) -> str:

@@ -124,7 +124,7 @@ def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
     # Maps what the user may write to the stored name: that name itself, as in the CSV export, or
     # the name in the table of runs. If two collide, the later line here wins.
     known = {name: name for name in names}
-    known |= {final: name for final, name in OF_TABLE.items() if name in names}
+    known |= {title: name for title, name in OF_TABLE.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
     known |= {name: REPORTED + name for name in reported}
     if unknown := [name for name in wanted if name not in known]:

@@ -213,8 +213,8 @@ def _is_for_another_machine(target: Target) -> bool:
     if not (info.get("encrypted") and is_loopback(split_address(info["listen"])[0])):
         return False
     print("This daemon listens for peers on this machine only.", file=sys.stderr)
-    answer = input("Is the ticket for another machine? [Y/n] ").strip().lower()
-    return answer in ("", "y", "yes")
+    reply = input("Is the ticket for another machine? [Y/n] ").strip().lower()
+    return reply in ("", "y", "yes")
 
 
 def listed(answer: list[ListedTicket]) -> str:

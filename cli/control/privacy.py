@@ -186,7 +186,7 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
         return NOT_YET_SUMMED if is_summed else NOT_YET
     right = 100 * meter["right"]
     error = 200 * meter["error"]  # two standard errors, in percent
-    seen = meter["messages"]
+    messages = meter["messages"]
     others = meter["others"]
     who = "If a neighbour"
     if is_summed:
@@ -195,7 +195,7 @@ def _meter(meter: MeterReading | None, is_summed: bool) -> str:
     return (
         f"{who} sees one of your training records beside another record, it guesses\n"
         f"which one you trained on, and is right in {right:.0f} (± {error:.0f}) of 100 pairs; 50 is"
-        f" blind guessing.\nMeasured on {counted(seen, 'message')} of this peer up to round"
+        f" blind guessing.\nMeasured on {counted(messages, 'message')} of this peer up to round"
         f" {meter['round']}, with\n{meter['members']} training records and {others} others."
         f"\n{limits}"
     )
@@ -253,11 +253,11 @@ def _spent(epsilon: float | None) -> str:
 
 @also_without_daemon
 def _sent(target: Target, arguments: Arguments) -> None:
-    ask = {"days": arguments.days, "limit": 10_000}
+    params = {"days": arguments.days, "limit": 10_000}
     # A study's results are also read long after its end, so an empty list mentions --days.
     period = f" in the last {arguments.days:g} days; --days looks further back"
     present(
-        lambda: call(target, "privacy.sent", ask),
+        lambda: call(target, "privacy.sent", params),
         lambda answer: sent(answer) if answer["sent"] else sent(answer) + period,
         arguments,
     )

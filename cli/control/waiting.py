@@ -91,7 +91,7 @@ def _wait(target: Target, arguments: Arguments) -> None:
     settle_s = math.inf if arguments.keep_waiting else SETTLE_S
     # Until this time, an unreachable daemon is no error. At first it may still be starting. After
     # it has answered once, it may be unreachable for only `settle_s`.
-    answer_due = began + max(target.timeout_s, settle_s)
+    reachable_by = began + max(target.timeout_s, settle_s)
     unobstructed_at = began  # the last time at which there was no obstacle
     note_due = began + NOTE_S
     last_note = ""
@@ -105,7 +105,7 @@ def _wait(target: Target, arguments: Arguments) -> None:
         except ControlError as error:
             if target.job and isinstance(error, NotFound):
                 unmet = [Unmet(f"the job ({error})")]
-            elif error.exit_code == UNREACHABLE and time.monotonic() < min(answer_due, deadline):
+            elif error.exit_code == UNREACHABLE and time.monotonic() < min(reachable_by, deadline):
                 unmet = [Unmet(f"the daemon ({error})")]
             else:
                 raise
@@ -114,7 +114,7 @@ def _wait(target: Target, arguments: Arguments) -> None:
                 if arguments.json:
                     print(json.dumps(status, indent=2))
                 return
-            answer_due = time.monotonic() + settle_s
+            reachable_by = time.monotonic() + settle_s
 
         now = time.monotonic()
         blocked = next((condition for condition in unmet if condition.obstacle), None)
@@ -158,8 +158,8 @@ def _unmet(target: Target, status: NodeStatus, arguments: Arguments) -> list[Unm
                 f"the job has {train['rounds']} rounds", Remedy("use --state finished", page="")
             )
         unmet.append(Unmet(f"round {arguments.round} (now {train['round']}, {state})", obstacle))
-    if arguments.answer and (answer := _missing_answer(target, status)):
-        unmet.append(answer)
+    if arguments.answer and (missing := _missing_answer(target, status)):
+        unmet.append(missing)
     return unmet
 
 

@@ -98,12 +98,12 @@ def run_comparison(
     request = replace(request, folder=str(files.root or ""))
     try:
         check_outputs(png, None)
-        with display.open_display("gossipd local") as shown:
+        with display.open_display("gossipd local") as screen:
             for event in _events(request, limit_s):
                 if isinstance(event, Result):
                     results.append(event)
                 elif not as_json:
-                    shown.show(_progress(request, event, len(results)))
+                    screen.show(_progress(request, event, len(results)))
     except ControlError as error:
         code = error.exit_code
         failure = str(error)

@@ -148,13 +148,13 @@ def run_local(
         raise SchemaError([Problem("command line", "--train", "the job needs a script", hint)])
     if not job.trains_script:
         script = None
-    chosen = setup_for(job, peers=peers, source=source, attack=attack, liars=liars if attack else 0)
-    chosen = dataclasses.replace(chosen, script=script)
+    setup = setup_for(job, peers=peers, source=source, attack=attack, liars=liars if attack else 0)
+    setup = dataclasses.replace(setup, script=script)
     interrupt_on_sigterm()
     folder = Path(tempfile.mkdtemp(prefix="gossipd-local-"))
     try:
         check_outputs(png, export)
-        summary = run(chosen, folder, export=export, limit_s=limit_s, data_dir=data_dir,
+        summary = run(setup, folder, export=export, limit_s=limit_s, data_dir=data_dir,
             quiet=as_json)  # fmt: skip
         print(json.dumps(summary) if as_json else report(summary, of_script=job.trains_script))
         if png:

@@ -148,10 +148,10 @@ def _unseen_members(answer: ShownJob) -> dict[str, Any]:
 
 
 def _ask(target: Target, answer: ShownJob) -> None:
-    reply = ask_owner(target, answer, _answer)
+    reply = ask_owner(target, answer, _read_reply)
     if reply in (*YES, *LATER):
         # Name what the owner was shown, so that the approval covers no later change.
-        arguments = what_was_read(answer) | ask_about_threshold(answer, _answer)
+        arguments = what_was_read(answer) | ask_about_threshold(answer, _read_reply)
         _approve(target, answer, arguments | ({"later": True} if reply in LATER else {}))
         if changed := with_further_change(target, answer):
             _ask(target, changed)
@@ -168,7 +168,7 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
         print("the network has another job now")  # an event for the new job follows
 
 
-def _answer(text: str) -> str:
+def _read_reply(text: str) -> str:
     """Print the question and read the reply from the terminal.
 
     This thread may wait forever. So it reads the file descriptor directly: if it held the lock of

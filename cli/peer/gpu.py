@@ -19,18 +19,21 @@ def add_commands(commands: Any) -> None:
     about = described("try this machine's GPU, and print a report", "gossipd gpu")
     command = commands.add_parser("gpu", **about)
     command.add_argument(
-        "--device", default="auto", type=_gpu, help="such as cuda:1; default: the first that works"
+        "--device",
+        default="auto",
+        type=_device_name,
+        help="such as cuda:1; default: the first that works",
     )
-    command.set_defaults(run=_try)
+    command.set_defaults(run=_test_gpu)
 
 
-def _gpu(name: str) -> str:
+def _device_name(name: str) -> str:
     if name == "cpu":
         raise argparse.ArgumentTypeError("name a GPU, such as cuda; it is compared with the CPU")
     return name
 
 
-def _try(arguments: argparse.Namespace) -> int:
+def _test_gpu(arguments: argparse.Namespace) -> int:
     from learner import programs  # imported here: --help should not wait for them
     from learner.protocol.libraries import NO_TORCH, lacks_torch
     from learner.questions import Checked, TryGpu

@@ -142,18 +142,18 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
     """
     # The job's section [statistics]. Its key "script" says that the script computes totals, and
     # "only" that the job trains no model.
-    asked = {}
+    section = {}
     try:
-        asked = (daemon.call("job.show")["job"] or {}).get("statistics", {})
+        section = (daemon.call("job.show")["job"] or {}).get("statistics", {})
         for polls in itertools.count():
-            sites = daemon.call("job.end_totals")["waits_for"] if asked.get("script") else []
+            sites = daemon.call("job.end_totals")["waits_for"] if section.get("script") else []
             if signals or not (sites and waits):
-                return bool(asked.get("only"))
+                return bool(section.get("only"))
             if polls == QUIET_POLLS:
                 display.say(f"{', '.join(sites)} may still need this site's totals; Ctrl-C leaves")
             time.sleep(POLL_S)
     except ControlError as error:
-        if asked.get("script"):
+        if section.get("script"):
             display.say(f"other sites may still wait for totals ({error}); run the script again")
     return True
 
