@@ -203,7 +203,7 @@ class _Collected:
         return self.metrics
 
 
-def _hide_resting(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
+def _last_round_figure(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
     """Return the metric LAST_ROUND, changed so that it is NaN for the jobs that expect no rounds
     while another job does.
 
@@ -227,7 +227,7 @@ def render(node: Node) -> str:
     added = [(job, {JOB_LABEL: job.name}) for job in node.catalogue.trained() if job.id]
     families = [figure.collect([(node, {})]) for figure in OF_PEER]
     jobs = [(node.catalogue.first, {}), *added]
-    last_round = _hide_resting(job for job, _ in jobs)
+    last_round = _last_round_figure(job for job, _ in jobs)
     families += [
         (last_round if figure is LAST_ROUND else figure).collect(jobs) for figure in OF_JOB
     ]

@@ -367,7 +367,7 @@ def _stored_state(job: LocalJob) -> State:
     return State.STOPPED
 
 
-async def _answer(data_dir: Path, folder: Path) -> None:
+async def _serve_api(data_dir: Path, folder: Path) -> None:
     """Serve the control API in `folder` until standard input is closed. Raises one of FAILURES."""
     socket = folder / "control.sock"
     flags = {"node.data_dir": str(data_dir), "control.socket": str(socket)}
@@ -384,7 +384,7 @@ def main(data_dir: str, folder: str) -> int:
     """Run the program. Returns its exit code."""
     logging.basicConfig(level=logging.WARNING, format="gossipctl: %(message)s")
     try:
-        trio.run(_answer, Path(data_dir), Path(folder))
+        trio.run(_serve_api, Path(data_dir), Path(folder))
     except FAILURES as error:
         print(json.dumps({"error": str(error)}), flush=True)
         return 1
