@@ -128,7 +128,8 @@ def _show(target: Target, arguments: Arguments) -> None:
 
 
 def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
-    """Format the answer of `gossipctl job show`: the job as TOML, below comments on its state.
+    """Format the answer of `gossipctl job show`: first comments on its state, then the job as TOML.
+
     `chosen` is the value of --job, which the suggested commands repeat.
     """
     # Imported here: few commands need them.
@@ -153,8 +154,8 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
         lines.append(f"# BRINGS CODE, {brought['file']}; read it with: gossipctl job code")
         del answer["job"]["model"]["code"]
     lines = [text_with_job(comment, chosen) for comment in lines]
-    plain = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
-    lines += [f"{key} = {toml_value(value)}" for key, value in plain.items()]
+    top_level = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
+    lines += [f"{key} = {toml_value(value)}" for key, value in top_level.items()]
     for name, section in answer["job"].items():
         if name == "plan" and answer.get("has_plan") and section == asdict(PlanSettings()):
             lines += ["", "# The job leaves its plan to gossipd, as with plan.auto = true."]
@@ -164,21 +165,19 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 
 
 def _share(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl data share`: show this owner's figures, and send them if the owner agrees."""
     scales_answer = call(target, "data.figures")
     if not scales_answer["figures"]:
         least = scales_answer.get("least", 200)  # the limit of older daemons
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
-    reach = "Pooled, they go into the job, which also members outside a closed study get."
+    who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."
     question = "Send these rounded figures to the other members?"
-    _confirm(f"{figures(scales_answer)}\n\n{reach}", question, arguments)
+    _confirm(f"{figures(scales_answer)}\n\n{who_gets_them}", question, arguments)
     params = {"run": scales_answer["run"], "figures": scales_answer["figures"]}
     present(lambda: call(target, "data.share", params), lambda _: "sent", arguments)
 
 
 def _agree(target: Target, arguments: Arguments) -> None:
-    """Run `gossipctl data agree`: submit the job again, with the scales pooled from all owners."""
     agreement = call(target, "data.scales")
     if not agreement["changed"]:
         what = "the job has this scale already" if agreement["owners"] else (
@@ -191,9 +190,7 @@ def _agree(target: Target, arguments: Arguments) -> None:
 
 
 def _confirm(text: str, question: str, arguments: Arguments) -> None:
-    """Show `text` and ask the question, unless --yes was given. Raises ControlError if the owner
-    does not agree.
-    """
+    """Raise ControlError unless the owner agrees, with --yes or in the terminal."""
     if arguments.yes:
         return
     print(text)
