@@ -51,10 +51,7 @@ class Originals:
         unfinished = copy.with_name(f"{UNFINISHED}{os.getpid()}")
         try:
             shutil.copy2(file, unfinished)
-            os.link(unfinished, copy)  # unlike a rename, this replaces nothing
-        except OSError:
-            if not copy.exists():  # else another process was faster
-                raise
+            _put_in_place(unfinished, copy)
         finally:
             unfinished.unlink(missing_ok=True)
 
@@ -67,6 +64,14 @@ class Originals:
             is_older = min(status.st_mtime, status.st_ctime) < self.began_at
             return is_older and status.st_size > 0 and file.is_file()
         return False
+
+
+def _put_in_place(unfinished: Path, copy: Path) -> None:
+    try:
+        os.link(unfinished, copy)  # unlike a rename, this replaces nothing
+    except OSError:  # another process was faster, or the file system has no hard links
+        if not copy.exists():
+            unfinished.rename(copy)
 
 
 def changed_files(root: Path) -> Iterator[tuple[Path, Path]]:

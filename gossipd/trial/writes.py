@@ -43,6 +43,8 @@ DELETIONS = ("os.remove", "shutil.rmtree")
 # These may destroy a file's content. `os.utime` would hide that the file is the user's.
 OVERWRITES = ("open", "os.truncate", "os.utime", "sqlite3.connect")
 REMOVALS = (*DELETIONS, "os.rename")
+# A larger database or memory map is taken for a data set that is only read, and gets no copy.
+MAX_UNSURE_BYTES = 256 << 20
 CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
 # The classes of `torch.jit` that have a `save` of their own, with the name of its argument.
@@ -137,7 +139,7 @@ class _Watcher:
         if self._mirror is not None and path.is_relative_to(self._mirror.root):
             return
         if self._originals is not None:
-            for file in _endangered(event, path):
+            for file in _endangered(event, path, arguments):
                 self._originals.keep(file)
         if event in ("open", "os.rename", "sqlite3.connect") and path not in self._logged:
             self._logged.add(path)
@@ -150,8 +152,13 @@ class _Watcher:
         return os.path.exists(path) and path.stat().st_mtime < self._began_at - CLOCK_TICK_S
 
 
-def _endangered(event: str, path: Path) -> list[Path]:
+def _endangered(event: str, path: Path, arguments: tuple[Any, ...]) -> list[Path]:
     """Return the files whose content an event may destroy."""
+    may_only_read = event == "sqlite3.connect" or (
+        event == "open" and arguments[2] & (os.O_RDWR | os.O_TRUNC) == os.O_RDWR
+    )
+    if may_only_read and os.path.isfile(path) and path.stat().st_size > MAX_UNSURE_BYTES:
+        return []
     if event in OVERWRITES:
         return [Path(os.path.realpath(path))]
     return files_in(path) if event in REMOVALS else []

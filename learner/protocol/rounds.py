@@ -29,8 +29,8 @@ class RunLocal:
     restart: bool = False  # whether the set of participating peers has changed since the last round
     lie_to: tuple[str, ...] = ()  # the neighbours for which an attacker forges messages
     rests: bool = False  # whether to take no optimizer step
-    # The training records of all peers, and their number. Both are 0 if they do not share their
-    # numbers (`learner.job.sizes`).
+    # The training records of all peers, and the number of these peers. Both are 0 if they do not
+    # share their numbers (`learner.job.sizes`).
     records: int = 0
     sites: int = 0
     # With training.round_s, peers take different numbers of steps, and each scales its update as if

@@ -82,6 +82,8 @@ class Troubles:
             if is_holder or not self._local.overlay.members.is_live(member):
                 del self._differed[member]
                 del self._missed[member]
+            elif (state := self._local.view.state(member)) and not state.life.takes_part:
+                del self._missed[member]  # it no longer trains
 
     def _about(self, member: str, text: str) -> Message:
         return Message(text.format(self._local.name_of(member)), RESTART)

@@ -169,8 +169,10 @@ class Series:
             return None
         drop = MetricDrop(self._name, number, level, value, limit)
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
-        # A late joiner has never seen the untrained model's loss, by which explosions are judged.
-        is_explosion = self._first_round <= 1 and self._explodes(value)
+        # A late joiner's first losses are those of its own data, and may be far below the joint
+        # model's. So they are no measure for an explosion.
+        knows_scale = self._first_round <= 1 or len(self._recent) >= MIN_VALUES
+        is_explosion = knows_scale and self._explodes(value)
         if values_since >= self.explained_values or is_explosion:
             return drop
         if self._name == TRAINING_LOSS:

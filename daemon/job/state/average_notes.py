@@ -99,7 +99,7 @@ class AverageDiffers(Packed, frozen=True, tag="average differs"):
 
 class AverageOver(Packed, frozen=True, tag="average over"):
     """Says that the receiver is too late for a mean. `number` is the number of the key's
-    next mean.
+    last mean.
     """
 
     key: Digest

@@ -2,7 +2,11 @@
 
 Each member keeps ranges of rounds for each partner, and posts them at a run's end. Together they
 give the graph of every round. Members without a report, such as older releases, may have mixed with
-each other. So a split is claimed only where the reports prove it.
+each other, so they cause no split.
+
+Beyond MAX_RANGES gaps with one partner, the number of missed rounds stays exact, but not their
+place. Gaps of different links may then coincide, so links that fail that often can count as a
+split.
 """
 
 from __future__ import annotations

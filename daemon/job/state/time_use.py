@@ -105,6 +105,7 @@ class TimeUse:
         self.whole = Times()  # the sum over the whole run
         self.plan: ExchangePlan | None = None  # the plan of the last exchange
         self.slow_peers: tuple[str, ...] = ()  # whose connections were too slow for the last round
+        self._slow_exchanges = 0  # of the whole run
         self._recent: deque[Times] = deque(maxlen=KEPT)
         self._plans: deque[ExchangePlan | None] = deque(maxlen=KEPT)
 
@@ -147,6 +148,8 @@ class TimeUse:
                 transfers_s=waited_s - lost_to_partners_s,
             )
             self._recent.append(times)
+            if times.limit is not None:
+                self._slow_exchanges += 1
             self.step_factor = result.step_factor or 1.0
         self.whole += times
 
@@ -161,10 +164,10 @@ class TimeUse:
         if self.whole.lost_s < MIN_LOST_S:
             return None
         # A single repair or absence can take most of the time, and yet no advice would help.
-        limit = self.judged(is_over=is_over).limit
-        limits = [times.limit for times in self._recent]
         if is_over:
-            is_usual = 2 * limits.count(limit) >= len(limits)
+            is_usual = 2 * self._slow_exchanges >= self.whole.exchanges
         else:
-            is_usual = limits[-MIN_SLOW:] == [limit] * MIN_SLOW
-        return limit if is_usual else None
+            is_usual = (
+                sum(bool(times.limit) for times in list(self._recent)[-MIN_SLOW:]) == MIN_SLOW
+            )
+        return self.judged(is_over=is_over).limit if is_usual else None

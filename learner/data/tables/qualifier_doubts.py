@@ -144,7 +144,9 @@ def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     if qualifiers.is_unit_heading(heading, headings):
         is_named = bool(qualifiers.named_measurements(heading, headings))
         texts = [text for text in cells.texts if not is_missing(text)]
-        if len(texts) > 1 and TEMPERATURES.issuperset(texts):
+        measurements = qualifiers.measurements_of(heading, headings)
+        is_temperature = any("temp" in plain(name) for name in (heading, *measurements))
+        if is_temperature and len(texts) > 1 and TEMPERATURES.issuperset(texts):
             return True
         # Wards are called A and B, which are units too.
         units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]

@@ -2,6 +2,7 @@
 
 import importlib.util
 import json
+import os
 import shutil
 import sys
 import tempfile
@@ -14,7 +15,7 @@ import torch
 from cli import gossipd
 from gossipd import split
 from gossipd.parts import PART
-from gossipd.trial import mirror
+from gossipd.trial import mirror, writes
 from gossipd.trial.folders import Mirrors
 from gossipd.trial.mirror import SMALL_BYTES, Mirror
 from gossipd.trial.originals import Originals, changed_files
@@ -340,3 +341,12 @@ def test_with_daemons_a_script_tells_the_joint_model_and_a_shared_file_is_named(
     assert [is_joint for is_joint, _ in north] == [weights in of_south for _, weights in north]
     assert north[-1][0]
     assert sum(is_joint for is_joint, _ in north) >= 4
+
+
+def test_a_large_file_that_may_only_be_read_gets_no_copy(tmp_path, monkeypatch):
+    monkeypatch.setattr(writes, "MAX_UNSURE_BYTES", 3)
+    file = tmp_path.resolve() / "data"
+    file.write_text("rows")
+    assert not writes._endangered("sqlite3.connect", file, (file,))
+    assert not writes._endangered("open", file, (file, "r+", os.O_RDWR))
+    assert writes._endangered("open", file, (file, "w+", os.O_RDWR | os.O_TRUNC)) == [file]

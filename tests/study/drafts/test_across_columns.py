@@ -160,6 +160,7 @@ def test_a_site_with_one_other_unit_is_asked(table):
     [
         ("sex", "MF"),
         ("unit", "AB"),
+        ("unit", "CF"),
         ("care_unit", ["ICU", "CCU"]),
         ("age_units", "12"),
         ("snp", ["A/G", "G/G"]),

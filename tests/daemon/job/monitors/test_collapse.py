@@ -164,3 +164,12 @@ def test_a_late_joiners_loss_may_rise_when_it_gets_the_joint_model():
         partners = 0 if result.round == 1 else 3
         late = dataclasses.replace(result, round=result.round + 100, neighbours=partners)
         assert not any(monitor.add(late).warnings.values())
+
+
+def test_a_late_joiners_loss_explodes_also_after_a_partner_has_left():
+    monitor = Collapse(SCRIPT)
+    for result in rounds("loss", [*[0.4] * 20, *[1e4] * 5], neighbours=3):
+        partners = 3 if result.round < 14 else 2
+        late = dataclasses.replace(result, round=result.round + 100, neighbours=partners)
+        verdict = monitor.add(late)
+    assert verdict.warnings[COLLAPSED]

@@ -8,7 +8,7 @@ from daemon.job.monitors.status_metrics import add_round
 from daemon.job.monitors.time_report import TimeReport
 from daemon.job.state.progress import Progress
 from daemon.job.state.round_result import RoundResult
-from daemon.job.state.time_use import Limit
+from daemon.job.state.time_use import Limit, TimeUse
 from learner.job.reading import job_from_table
 from tests.daemon.test_session import training
 from tests.daemon.test_slow_lines import Lines, rows_of, running
@@ -111,3 +111,14 @@ async def test_an_owner_that_is_not_mixed_is_named_and_took_part_in_few_rounds(p
     assert "a in 8, b in 8, c in " in took_part
     assert "c in 8" not in took_part
     assert took_part.endswith("alone)")
+
+
+@pytest.mark.parametrize(
+    ("waits_s", "limit"), [([0.1] * 30 + [90.0], None), ([9.0] * 80 + [0.1] * 30, Limit.TRANSFERS)]
+)
+def test_a_run_is_limited_by_what_slows_most_of_its_exchanges(waits_s, limit):
+    time_use = TimeUse()
+    for wait_s in waits_s:
+        result = RoundResult(round_s=1 + wait_s, local_s=1.0, steps_s=1.0, wait_s=wait_s)
+        time_use.add(result, partners_s=0.0, is_idle=False)
+    assert time_use.limit(is_over=True) is limit
