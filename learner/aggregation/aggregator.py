@@ -15,7 +15,7 @@ from learner.job.byzantine.aggregators import (
     check_whole,
 )
 
-# The minimum of integer parameters; a bucket needs a vector; all others may be 0.
+# Bucketing's bucket size s must be at least 1. All other integer parameters may be 0.
 MIN_VALUES = {"s": 1}
 
 
@@ -31,12 +31,12 @@ class Aggregator:
     """A rule for finite vectors, float32 [n, d]. An aggregator returns [d]; a pre-aggregator
     returns [m, d].
 
-    The fields of a subclass are ByzFL's parameters. A rule has no state, and its result is a new
-    tensor.
+    The fields of a subclass are ByzFL's parameters. A rule has no state. Its result is a new
+    tensor, unless the caller allows `overwrite`.
     """
 
     needs_majority: ClassVar[bool] = False
-    """Whether it refuses an f of half of the vectors or more, with which no rule can work."""
+    """Whether it requires f < n/2."""
     is_in_place: ClassVar[bool] = False
     """Whether `of` changes its input."""
 
@@ -51,9 +51,9 @@ class Aggregator:
                 check_number(name, parameter, value)
 
     def __call__(self, vectors: Tensor, *, round: int = 0, overwrite: bool = False) -> Tensor:
-        """Check the parameters, and apply the rule. `round` seeds rules that are random. If
-        `overwrite` is true, the input may be changed, which saves memory. Raises LearnerError (job)
-        for a parameter that does not fit the vectors.
+        """Apply the rule. `round` seeds rules that are random. If `overwrite` is true, the input
+        may be changed, which saves memory. Raises LearnerError (job) for a parameter that does not
+        fit the vectors.
         """
         if self.needs_majority:
             check_minority(type(self).__name__, getattr(self, "f", 0), len(vectors))

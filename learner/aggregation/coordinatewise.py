@@ -71,9 +71,9 @@ class Meamed(Aggregator):
     def _around_median(self, rows: list[Tensor], out: Tensor) -> None:
         """The mean of the n − f values nearest to the median, given sorted rows.
 
-        In sorted order these values are adjacent: rows s … s + n − f − 1 for some s ≤ f. So rows
-        f … n − f − 1 always belong to them, and of each pair (s, s + n − f), s < f, the row that is
-        nearer to the median.
+        These values are a window of n − f adjacent rows. Every such window has the middle rows
+        f … n − f − 1. Of two rows that are n − f apart it has exactly one: the one that is nearer
+        to the median. For n = 5 and f = 2, it has row 2, row 0 or 3, and row 1 or 4.
         """
         f = self.f
         count = len(rows)

@@ -6,13 +6,11 @@ rows' inner products, [n, n] numbers, which take one pass over the vectors:
     ‖x_i − y‖² = P_ii − 2 (P w)_i + wᵀ P w,   P_ij = ⟨x_i − r, x_j − r⟩ for any point r.
 
 Rules kept here:
-- products are accumulated in float64;
-- r is a row near the centre of the others: distances much smaller than ‖x_i − r‖ are lost in
-  rounding errors;
+- r, the *reference*, is a row near the centre of the others, because distances much smaller than
+  ‖x_i − r‖ are lost in rounding errors;
 - the vectors are read in chunks of columns; extra memory is [n, CHUNK_COLUMNS] doubles;
-- chunks are processed in one thread. torch's threads synchronise after each small operation; when
-  another process uses the cores too, such as a second peer, that costs several times more than the
-  other cores save. An operation on whole vectors uses all threads.
+- chunks are processed in one thread. torch's threads wait for each other after each small
+  operation, which is very slow if another process uses the cores too.
 """
 
 from __future__ import annotations
@@ -40,23 +38,23 @@ class Gram:
 
     products: Tensor  # P, float64 [n, n]
     squares: Tensor  # ‖x_i − x_j‖², float64 [n, n]
-    reference: int  # the index of the row r, relative to which P is computed
+    reference: int  # the index of the row r
 
 
 def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     """The Gram matrix of finite rows [n, d]; a `point` [d] is added as the last row."""
     rows = len(vectors)
     reference = 0
-    # Begin with row 0 as the reference. If it is far from the most central row, compute again.
+    # A good reference is known only from the distances. So try row 0. If that is far from the
+    # central row, which has the smallest median distance to the rows, compute again from there.
     for _ in range(rows):
         products = _products(vectors, point, reference)
         squares = _squares(products)
-        # The most central row is the one with the smallest median distance to the rows.
         median_squares = squares[:rows, :rows].median(1).values
         centre = int(median_squares.argmin())
         if squares[reference, centre] <= RESOLUTION * median_squares[centre]:
             break
-        reference = centre  # the old reference is an outlier: distances from it are too inexact
+        reference = centre
     return Gram(products, squares, reference)
 
 
@@ -82,10 +80,7 @@ def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
 
 
 def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
-    """‖x_i − point‖ for every i, float64 [n]; `point` None is the origin.
-
-    Computed in float32; again in float64 where squares overflow or underflow.
-    """
+    """‖x_i − point‖ for every i, float64 [n]; `point` None is the origin."""
     if point is None:
         lengths: Tensor = torch.linalg.vector_norm(vectors, dim=1).double()
     else:
@@ -98,8 +93,8 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
                 torch.sub(vectors[:, columns], point[columns], out=differences)
                 squares += torch.linalg.vector_norm(differences, dim=1).double().square_()
         lengths = squares.sqrt_()
-    # Squares in float32 must lie between 1e-38 and 1e38, so recompute lengths near these limits. A
-    # row that equals `point` really has the length 0.
+    # The squares above were float32, which holds only 1e-38 to 1e38. So compute extreme lengths
+    # again in float64. A row that equals `point` really has the length 0.
     doubtful = ~((lengths > 1e-15) & (lengths < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):

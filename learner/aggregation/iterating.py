@@ -27,10 +27,9 @@ from learner.errors import LearnerError
 
 # The smallest distance to divide by; it matters only with nu = 0.
 MIN_DISTANCE = 1e-150
-# In CAF, ByzFL divides by the largest τ of all vectors, even of vectors whose weight is already 0.
-# One very distant vector then keeps the other weights from falling, and the loop never ends. So
-# after this many steps, the maximum is taken only over vectors with a weight above 0. Each step
-# then sets one weight to 0, so CAF ends after at most n more steps.
+# For this many steps, `CAF` takes its max τ over all vectors, as ByzFL does. One very distant
+# vector can then keep the other weights from falling, even when its own weight is 0. So later steps
+# leave out vectors of weight 0. Each of them sets one more weight to 0, which ends the loop.
 STEPS_OVER_ALL = 64
 
 
@@ -38,9 +37,9 @@ STEPS_OVER_ALL = 64
 class GeometricMedian(Aggregator):
     """The smoothed Weiszfeld iteration towards the y with the least Σ ‖x_i − y‖.
 
-    From y = 0, T times: y ← Σ x_i/β_i / Σ 1/β_i with β_i = max(nu, ‖x_i − y‖). The geometric median
-    tolerates less than half; T steps from zero only approach it (Weiszfeld, Tohoku Mathematical
-    Journal, 1937).
+    From y = 0, T times: y ← Σ x_i/β_i / Σ 1/β_i with β_i = max(nu, ‖x_i − y‖) (Weiszfeld, Tohoku
+    Mathematical Journal, 1937). The exact geometric median tolerates f < n/2, but T steps only
+    approach it.
     """
 
     nu: float = 0.1
@@ -64,9 +63,9 @@ class GeometricMedian(Aggregator):
 class CenteredClipping(Aggregator):
     """Steps of bounded length from m: v ← v + (1/n) Σ min(1, tau/‖x_i − v‖)(x_i − v).
 
-    L steps from v = m, a float32 [d]; None is 0. `tau` bounds the influence of each faulty vector
-    (Karimireddy, He and Jaggi, "Learning from history for Byzantine robust optimization",
-    ICML 2021). ByzFL's object keeps v as m for the next call; here the caller passes it.
+    It takes L steps from v = m, float32 [d], or from 0 if m is None. `tau` bounds the influence of
+    each faulty vector (Karimireddy, He and Jaggi, "Learning from history for Byzantine robust
+    optimization", ICML 2021). Unlike ByzFL's object, it does not keep v as m for the next call.
     """
 
     m: Tensor | None = field(default=None, compare=False)
@@ -149,9 +148,6 @@ class CAF(Aggregator):
 
 
 def _less_trust(trust: Tensor, taus: Tensor, *, over_all: bool) -> Tensor:
-    """Return the new weights c_i (1 − τ_i/max τ). `taus` has the τ_i. If `over_all` is true, the
-    maximum is over all vectors; otherwise only over vectors with c_i > 0.
-    """
     max_tau = taus.max() if over_all else taus[trust > 0].max()
     return trust * (1 - taus / max_tau).clamp(min=0)
 

@@ -55,8 +55,8 @@ def consensus_distance(vectors: Sequence[Vector], size: int) -> float | None:
     """
     if len(vectors) < 2:
         return None
-    # Work with differences from the first vector. They are exact, and their mean is not much larger
-    # than their spread. So the subtraction below loses few digits, however close the models are.
+    # A variance is a mean square minus a squared mean. For close models these two are nearly equal,
+    # and the subtraction would lose all digits. So work with differences from the first vector x_0.
     count = len(vectors)
     spread = 0.0  # mean ‖x_j − x̄‖², computed as mean ‖x_j − x_0‖² − ‖x̄ − x_0‖²
     mean_square = 0.0  # ‖x̄‖²
@@ -81,7 +81,7 @@ def _sample(x: Vector, size: int) -> Iterable[NDArray[Any]]:
         values = x[slice(0, size)].numpy()
         return (values[at : at + COMPARED_VALUES] for at in range(0, size, COMPARED_VALUES))
     block_count = SAMPLED_VALUES // BLOCK_VALUES
-    # The indices of evenly spaced blocks. A row of `pieces` has those that form one piece.
+    # `blocks` has the indices of the sampled blocks. A row of `pieces` has those of one piece.
     blocks = numpy.arange(block_count) * size // block_count // BLOCK_VALUES
     pieces = blocks.reshape(-1, COMPARED_VALUES // BLOCK_VALUES)
     if isinstance(x, Tensor) or size <= DECODED_VALUES:
@@ -119,6 +119,6 @@ def check_weights(own_weight: float, weights: Sequence[float], *, push: bool = F
             raise LearnerError("job", f"shares must be in [0, 1], not {own_weight}, {weights}")
         return
     total = math.fsum([own_weight, *weights])
-    # NaN fails both comparisons. Weights are doubles made by 1 / (1 + degree); 1e-6 is generous.
+    # Written with `not`, so that NaN fails too. 1e-6 is far above the rounding error of doubles.
     if not (min([own_weight, *weights]) >= 0 and abs(total - 1) <= 1e-6):
         raise LearnerError("job", f"mixing weights must be ≥ 0 and sum to 1, not to {total}")

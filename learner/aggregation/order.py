@@ -65,8 +65,8 @@ def ordered(chunk: Tensor, first: int, last: int) -> list[Tensor]:
 
 @cache
 def network(rows: int, first: int, last: int) -> tuple[Compare, ...]:
-    """Return the comparisons that sort out the rows first … last − 1, in order. Each is (i, j,
-    whether row i needs the minimum, whether row j needs the maximum).
+    """Return the comparisons that put the sorted values into the rows first … last − 1. Each is
+    (i, j, whether row i needs the minimum, whether row j needs the maximum).
 
     This walks through the whole network backwards. A comparison is kept if one of its results is
     wanted later, and then both of its inputs are wanted.

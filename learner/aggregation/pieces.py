@@ -34,12 +34,11 @@ class Vector(Protocol):
 
 
 def pieces(start: int, stop: int) -> Iterator[slice]:
-    """Cut a range into pieces."""
+    """Cut a range into slices of at most PIECE_VALUES."""
     return (slice(at, min(stop, at + PIECE_VALUES)) for at in range(start, stop, PIECE_VALUES))
 
 
 def shifted(part: slice, by: int) -> slice:
-    """Move a range."""
     return slice(part.start + by, part.stop + by)
 
 
@@ -89,7 +88,7 @@ class WeightedSum:
         memory.
         """
         (weight, first), *others = self.terms
-        if weight == 1 and others:
+        if weight == 1 and others:  # saves the multiplication
             weight, second = others.pop(0)
             total = torch.add(first[part], second[part], alpha=weight, out=out)
         else:

@@ -1,7 +1,6 @@
 """The pre-aggregators of ByzFL: float32 [n, d] → [m, d].
 
 Clipping and ARC scale a few rows in place, which is many times faster than writing a new [n, d].
-They set `is_in_place`, so that `Aggregator` gives them a copy unless its caller allows `overwrite`.
 """
 
 from __future__ import annotations
@@ -34,8 +33,7 @@ class NNM(Aggregator):
             raise LearnerError(
                 "job", f"NNM: f = {self.f} must be below the number of vectors, {len(vectors)}"
             )
-        # From the squared distances [n, n], the indices of the nearest vectors, [n, n − f].
-        neighbours = nearest(gram(vectors).squares, self.f)
+        neighbours = nearest(gram(vectors).squares, self.f)  # indices, [n, n − f]
         return combine(
             torch.stack([mean_weights(row, len(vectors)) for row in neighbours]), vectors
         )
@@ -45,9 +43,9 @@ class NNM(Aggregator):
 class Bucketing(Aggregator):
     """Put the vectors into random buckets of s and average each; the last bucket may be smaller.
 
-    Reduces the differences between honest vectors; f of n faulty become f of ⌈n/s⌉ (Karimireddy, He
-    and Jaggi, "Byzantine-robust learning on heterogeneous datasets via bucketing", ICLR 2022).
-    (seed, round) determines the order.
+    This reduces the differences between honest vectors, but up to f of only ⌈n/s⌉ results are
+    faulty (Karimireddy, He and Jaggi, "Byzantine-robust learning on heterogeneous datasets via
+    bucketing", ICLR 2022).
     """
 
     s: int = 1
@@ -76,11 +74,12 @@ class Clipping(Aggregator):
 
 @dataclass(frozen=True)
 class ARC(Aggregator):
-    """Adaptive robust clipping: scale the k = ⌊2 (f/n) (n − f)⌋ longest vectors to the next norm.
+    """Adaptive robust clipping: scale the k = ⌊2 (f/n) (n − f)⌋ longest vectors down to the norm of
+    the next longest.
 
-    Keeps the guarantees of the rule after it for f < n/2, and takes f ≤ n (Allouah, Guerraoui,
-    Gupta, Jellouli, Rizk and Stephan, "The vital role of gradient clipping in Byzantine-resilient
-    distributed learning", 2024, arXiv:2405.14432).
+    Keeps the guarantees of the rule after it for f < n/2 (Allouah, Guerraoui, Gupta, Jellouli, Rizk
+    and Stephan, "The vital role of gradient clipping in Byzantine-resilient distributed learning",
+    2024, arXiv:2405.14432).
     """
 
     f: int = 0

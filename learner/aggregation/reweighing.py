@@ -1,8 +1,9 @@
 """Robust rules that only change the weights of the neighbours' models.
 
-With this peer's model x_i, the result is x_i + Σ_j w'_j (x_j − x_i). Each rule takes a
-`Neighbourhood`, with the distances ‖x_j − x_i‖ and the usual weights w_j, and returns the weights
-w'. The peer's own weight is 1 − Σ w'. Formulas follow the authors' public code where it exists.
+A rule gets the distances d_j = ‖x_j − x_i‖ from this peer's model x_i and the usual weights w_j,
+and returns new weights w'. The mixed model is x_i + Σ_j w'_j (x_j − x_i). So to clip a difference
+to the norm τ, a rule multiplies its weight by τ/d_j. Formulas follow the authors' public code where
+it exists.
 """
 
 from __future__ import annotations
@@ -18,10 +19,10 @@ from learner.job.settings import Robust
 class Neighbourhood:
     """The input of a rule."""
 
-    distances: Sequence[float]  # Euclidean, from this peer's model to each neighbour's
-    weights: Sequence[float]  # each neighbour's usual weight
-    own_norm: float  # the norm of this peer's model
-    progress: float  # the fraction of the job's rounds that is done
+    distances: Sequence[float]
+    weights: Sequence[float]
+    own_norm: float  # ‖x_i‖
+    progress: float  # t/T, the fraction of the job's rounds that is done
     settings: Robust
 
     @property
@@ -45,10 +46,12 @@ Reweighing = Callable[[Neighbourhood], list[float]]
 
 
 def nearest(neighbours: Neighbourhood) -> list[float]:
-    """Nearest-neighbour averaging: the b farthest neighbours get weight 0 (Farhadkhani,
-    Guerraoui, Gupta, Hoang, Pinot & Stephan, "Robust collaborative learning with linear gradient
-    overhead", ICML 2023, with W's weights; the geometric trimmed sum of Gaucher, Dieuleveut &
-    Hendrikx, "Unified breakdown analysis for Byzantine robust gossip", ICML 2025)."""
+    """Nearest-neighbour averaging: the b farthest neighbours get weight 0; the others keep theirs.
+
+    From Farhadkhani, Guerraoui, Gupta, Hoang, Pinot & Stephan, "Robust collaborative learning with
+    linear gradient overhead", ICML 2023. It is the geometric trimmed sum of Gaucher, Dieuleveut &
+    Hendrikx, "Unified breakdown analysis for Byzantine robust gossip", ICML 2025.
+    """
     near = set(neighbours.near)
     return [weight if j in near else 0.0 for j, weight in enumerate(neighbours.weights)]
 

@@ -3,7 +3,7 @@
 All rules have these properties:
 - a rule takes the peer's own message [m], the neighbours' messages [k, m] and their weights, and
   returns a new message; it does not change its input. Only a user's own class may have state;
-- the peer's own message is trusted and never left out;
+- the peer's own message is trusted: it is always among a rule's inputs;
 - messages with NaN or infinity are removed before a rule is called (`guard`), and their weight is
   added to the peer's own weight.
 """
@@ -79,7 +79,6 @@ def mean(own: Tensor, received: Tensor, weights: Sequence[float], round: int) ->
 
 
 def _keep_own(own: Tensor, received: Tensor, round: int) -> Mixture:
-    """Return a copy of the own message: every neighbour gets the weight 0."""
     return mean(own, received, [0.0] * len(received), round)
 
 
@@ -88,10 +87,9 @@ def average_of(
 ) -> Tensor:
     """Compute the initial model of a joining peer, float32 [d], from its neighbours' models [n, d].
 
-    Without a robust rule, this is the mean weighted by `worths`, which has a weight for each model.
-    With one, the neighbours' claims about these weights cannot be trusted either, so it is the
-    unweighted trimmed mean. `caught` is the number of bad models that were already removed; it
-    lowers b. Raises TooFew (job) for 2b models or fewer.
+    Without a robust rule, this is the mean with the weights `worths`. The neighbours claim these
+    weights themselves, so with a robust rule it is the unweighted trimmed mean. That lowers b by
+    the number of bad models already `caught`, and raises TooFew (job) for 2b models or fewer.
     """
     if settings.active:
         return TrMean(max(0, settings.liars - caught))(models)
@@ -106,8 +104,6 @@ def _load_users_rule(settings: Robust) -> Rule:
     - a class whose objects are such functions;
     - a class whose objects take all messages at once, [k + 1, m] with the own one first, as in
       ByzFL.
-
-    An object may have state.
     """
     reference = settings.rule
     code = load(reference, kind="job")
@@ -131,7 +127,7 @@ def _load_users_rule(settings: Robust) -> Rule:
             else:
                 mixed = function(own, received, torch.tensor(weights))
         check_tensor(mixed, own.shape, reference)
-        # An object may keep its result, as CenteredClipping does, and the caller may change it.
+        # Copy an object's result: the object may keep it as state, and the caller may change it.
         return Mixture(mixed.clone() if inspect.isclass(code) else mixed, None)
 
     return rule
@@ -198,10 +194,7 @@ def _normalised(weights: Tensor) -> Tensor:
 
 
 def _aggregating(settings: Robust) -> Rule:
-    """A rule that treats the own message like the others and ignores W: the coordinate-wise median
-    or the trimmed mean without the b largest and b smallest values (both Yin, Chen, Kannan &
-    Bartlett, ICML 2018), or one of ByzFL's."""
-
+    """Make a rule from an aggregator. It treats the own message like the others, and ignores W."""
     aggregate: Aggregator | RobustAggregator
     match settings.rule:
         case "trimmed-mean":

@@ -1,17 +1,18 @@
 """Aggregators that select some of the vectors by their distances, and return the mean of these.
 
-MDA and SMEA search the best subset of n − f vectors (rows). Call two rows *far* if their distance
-exceeds some D. Removing f rows so that no two of the others are far is the vertex cover problem on
-the graph of far pairs. A set of rows is stored as the bits of an integer; `far[i]` is the set of
-rows that are far from row i. For example, far[0] = 0b0110 says that rows 1 and 2 are far from
-row 0. The *diameter* of a set of rows is the largest distance between two of them.
+MDA and SMEA search for the best subset of n − f vectors (rows). Call two rows *far* if their
+distance exceeds some D. Removing f rows so that no two of the others are far is the vertex cover
+problem on the graph of far pairs.
+
+A set of rows is stored as the bits of an integer. `far[i]` is the set of rows that are far from
+row i: far[0] = 0b0110 says that rows 1 and 2 are far from row 0. `alive` is the set of rows that
+are not removed, and `budget` says how many more may be removed.
 
 Rules kept here:
 - the selection uses [n, n] distances in float64; the vectors are read once for these and once for
   the mean;
 - ties go to the lower index, and to the lexicographically first subset;
-- sizes that could take too long are refused at the start, independent of the vectors: a sender
-  cannot make the others compute longer.
+- n and f alone decide whether a search is refused as too long, so a sender cannot cause that.
 """
 
 from __future__ import annotations
@@ -29,9 +30,8 @@ from learner.aggregation.aggregator import Aggregator
 from learner.aggregation.distances import gram, mean_of, norms
 from learner.errors import LearnerError
 
-# The largest f for MDA. Its search (`coverable`) branches into one case with f − 1 rows left to
-# remove, and one with at most f − 2. For f = 16, one search visits about 2,200 sets, and MDA needs
-# a few dozen searches.
+# The largest f for MDA. `coverable` takes time exponential in f. For f = 16, one call visits about
+# 2,200 sets, and MDA needs a few dozen calls.
 MAX_LEFT_OUT = 16
 MAX_SUBSETS = 200_000  # for SMEA; the eigenvalues of one subset take 15 µs
 BATCH = 4096  # the number of subsets whose eigenvalues SMEA computes at once
@@ -92,9 +92,9 @@ class MoNNA(Aggregator):
 class MDA(Aggregator):
     """Minimum-diameter averaging: the mean of the n − f vectors with the smallest diameter.
 
-    Of several such subsets it takes the lexicographically first. Tolerates f < n/2 (El Mhamdi,
+    The diameter is the largest distance between two of them. Tolerates f < n/2 (El Mhamdi,
     Guerraoui, Guirguis, Hoang and Rouault, "Genuinely distributed Byzantine machine learning", PODC
-    2020). `least_diameter` does not enumerate all subsets.
+    2020).
     """
 
     f: int = 0
@@ -140,7 +140,6 @@ class SMEA(Aggregator):
 
 
 def _krum_scores(vectors: Tensor, f: int) -> Tensor:
-    """Return each vector's Krum score, [n]: the sum of its n − f smallest squared distances."""
     return gram(vectors).squares.sort(1).values[:, : len(vectors) - f].sum(1)
 
 
@@ -167,10 +166,7 @@ def least_diameter(squares: Tensor, f: int) -> list[int]:
 
 
 def coverable(far: list[int], alive: int, budget: int) -> bool:
-    """Return whether removing at most `budget` rows from the set `alive` can leave no far pair.
-
-    This decides whether the graph of far pairs has a vertex cover of that size.
-    """
+    """Return whether removing at most `budget` rows from `alive` can leave no far pair."""
     # A row's degree is the number of rows that are far from it. Each far pair is counted at both of
     # its rows, so there are sum(degrees) / 2 pairs.
     degrees = [(far[row] & alive).bit_count() for row in _members(alive)]
@@ -180,8 +176,7 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
     # answer is no. The comparison below is right in both cases.
     if max_degree <= 1 or sum(degrees) > 2 * budget * max_degree:
         return sum(degrees) <= 2 * budget
-    # Take the row with the most far pairs. Either remove it, or remove all rows that are far from
-    # it.
+    # Take the row with the most far pairs. Either it is removed, or all rows far from it are.
     row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == max_degree)
     if coverable(far, alive & ~(1 << row), budget - 1):
         return True
@@ -191,11 +186,9 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
 
 
 def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
-    """The n − f rows whose scatter matrix has the smallest largest eigenvalue.
+    """The n − f rows with the least spread, as `SMEA` defines it.
 
     `products` are inner products relative to any point, `squares` squared distances, both [n, n].
-    Adding a row never lowers the eigenvalue, and a pair's eigenvalue is half its squared distance.
-    So a pair whose eigenvalue exceeds that of a known subset cannot be in a better one.
     """
     size = len(squares) - f
     # Get an upper bound from n good guesses: each row with its nearest rows.
@@ -203,7 +196,8 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
     known_spread = float(_spreads(products, first_guesses).min()) * (1 + EQUAL)
     best_spread = math.inf
     chosen = list(range(size))
-    # Try only the subsets in which no squared distance exceeds twice that bound.
+    # The spread of two rows is half their squared distance, and adding a row never lowers it. So a
+    # subset within the bound has no squared distance above twice the bound.
     candidates = _close_subsets(_far_sets(squares, 2 * known_spread), len(squares), f)
     while batch := list(islice(candidates, BATCH)):
         spreads = _spreads(products, torch.tensor(batch))
@@ -216,11 +210,9 @@ def least_spread(products: Tensor, squares: Tensor, f: int) -> list[int]:
 
 
 def _spreads(products: Tensor, indices: Tensor) -> Tensor:
-    """Return the largest eigenvalue of each subset's scatter matrix Σ (x − μ)(x − μ)ᵀ, float64 [b].
-    `indices`, [b, k], has the rows of b subsets.
-    """
+    """Return the spread of each subset, float64 [subsets]. `indices` is [subsets, k]."""
     # Subtracting the means of the columns and of the rows gives the inner products of the centred
-    # vectors. That [k, k] matrix has the same largest eigenvalue as the scatter matrix.
+    # vectors. That [k, k] matrix has the same largest eigenvalue as Σ (x − μ)(x − μ)ᵀ.
     inner = products[indices[:, :, None], indices[:, None, :]]
     inner = inner - inner.mean(1, keepdim=True)
     inner = inner - inner.mean(2, keepdim=True)
@@ -239,8 +231,7 @@ def _far_sets(squares: Tensor, limit: float) -> list[int]:
 def _first_close_subset(far: list[int], rows: int, f: int) -> list[int]:
     """The lexicographically first n − f rows of which no two are far apart. They must exist."""
     # Go through the rows in order. Keeping a row means removing all rows that are far from it. Keep
-    # the row if a solution still exists after that; otherwise remove it. `alive` has the rows that
-    # are not removed, and `budget` says how many more may be removed.
+    # the row if a solution still exists after that; otherwise remove it.
     alive = (1 << rows) - 1
     budget = f
     for row in range(rows):
