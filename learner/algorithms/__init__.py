@@ -71,11 +71,8 @@ def build(trainer: LocalTraining, settings: job.Job) -> Algorithm:
 
 
 def round_of(algorithm: Algorithm) -> Round:
-    """Return the `Round` that runs an algorithm: the object that calls the algorithm's methods in
-    the right order in each round.
-
-    Only `Scaffold` itself gets the specialized `ScaffoldRound`. A user's subclass of `Scaffold`
-    gets the plain `Round`, which calls the methods that the subclass may have overridden.
+    """Return the object that runs an algorithm's rounds. A user's subclass of `Scaffold` gets the
+    plain `Round`, because only that calls the methods that the subclass may have overridden.
     """
     return ScaffoldRound(algorithm) if type(algorithm) is Scaffold else Round(algorithm)
 

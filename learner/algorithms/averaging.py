@@ -15,11 +15,15 @@ from learner.training.local_training import LocalTraining
 class Consensus(Algorithm):
     """x ← Wx: all models converge to their average (DeGroot, "Reaching a consensus", JASA 1974).
 
-    With `algorithm.contraction` λ < 1, a bound on |λ₂(W)|, this is Chebyshev's iteration
-    x_{t+1} = ω_{t+1}(W x_t − x_{t−1}) + x_{t−1}, ω_1 = 1, ω_2 = 1 / (1 − λ²/2),
-    ω_{t+1} = 1 / (1 − λ²ω_t/4). It needs about the square root of the rounds (Golub & Varga,
-    "Chebyshev semi-iterative methods", 1961; for gossip: Arioli & Scott 2014; Scaman et al., ICML
-    2017, section 4.2), and a symmetric W that does not change.
+    `algorithm.contraction` is a bound λ < 1 on the magnitude of W's second eigenvalue. If it is
+    set, Chebyshev's iteration is used:
+
+        x_{t+1} = ω_{t+1}(W x_t − x_{t−1}) + x_{t−1}
+        ω_1 = 1, ω_2 = 1 / (1 − λ²/2), ω_{t+1} = 1 / (1 − λ²ω_t/4)
+
+    That takes about √k rounds where plain averaging takes k, and needs a symmetric W that does not
+    change (Golub & Varga, "Chebyshev semi-iterative methods", 1961; for gossip: Arioli & Scott
+    2014; Scaman et al., ICML 2017, section 4.2).
     """
 
     takes_over = True
@@ -67,9 +71,9 @@ class DPSGD(Algorithm):
     The local steps use the job's optimizer (SGD with or without Nesterov momentum, Adam, AdamW),
     whose state is not exchanged. With several steps per round this is local SGD with gossip.
 
-    With `algorithm.weighting` = quality, all weights of a row, the own one included, are scaled by
-    exp(−training loss) of the round, so that better models get more weight. This does not preserve
-    the mean of the models and favours peers with easy data: use it for homogeneous data only.
+    With `algorithm.weighting` = quality, each model's mixing weight is scaled by exp(−its training
+    loss in this round), so that better models count more. This does not preserve the mean of the
+    models and favours peers with easy data: use it for homogeneous data only.
     """
 
     takes_over = True
@@ -83,7 +87,7 @@ class DPSGD(Algorithm):
 
     def local(self, round: int) -> Tensor:
         self._take_steps()
-        weighs_by_quality = bool(self.scalars)  # a scalar is a number at the end of the message
+        weighs_by_quality = bool(self.scalars)
         if not weighs_by_quality:
             return self.take_fragment(round)
         quality = torch.exp(-self.trainer.losses_so_far())[:, None]
@@ -98,10 +102,11 @@ class DPSGD(Algorithm):
 
 
 class ADPSGD(Algorithm):
-    """D-PSGD without waiting for other peers: after its local steps, a peer adds x_j − x_i, by the
-    weight of their edge, for each neighbour that has exchanged models with it, and the neighbour
-    adds the opposite (after Lian, Zhang, Zhang & Liu, "Asynchronous decentralized parallel
-    stochastic gradient descent", ICML 2018, where each round has one partner).
+    """D-PSGD without waiting for other peers (after Lian, Zhang, Zhang & Liu, "Asynchronous
+    decentralized parallel stochastic gradient descent", ICML 2018, with one partner a round).
+
+    After its local steps, peer i adds W_ij (x_j − x_i) for each neighbour j that has swapped models
+    with it, and j adds the opposite. The exchange computes this, so `mix` only takes the result.
     """
 
     takes_over = True

@@ -1,9 +1,11 @@
 """The interface of a decentralized learning algorithm: its work before and after each exchange.
 
 Theory of operation. A round is `local`, an exchange, `mix`. `local` returns the peer's message,
-float32 [m]: the exchanged vectors (d values each), then the scalars. The caller exchanges it,
-perhaps only one fragment and never the personal layers (`message`, `learner.model.sent_values`). It
-computes W @ messages with the mixing matrix W, and passes the result to `receive`.
+float32 [m]: the exchanged vectors (d values each), then the scalars. `mix` gets W @ messages.
+
+A round may send only a *part* of the message: one fragment, and never the personal layers. So the
+caller uses two wrappers: `message` cuts the part out of the result of `local`, and `receive` puts
+the mixed part back before it calls `mix`.
 
 All methods work on n stacked peers, [n, …]. So the same object serves a peer in the network (n = 1,
 it only knows its row of W) and the laboratory (all peers at once). Both call it through
@@ -11,14 +13,11 @@ it only knows its row of W) and the laboratory (all peers at once). Both call it
 
 Rules kept here:
 - an algorithm depends neither on the network nor on the laboratory, and treats each row separately;
-- models and memory are on the trainer's device (but see `mixing_device`); `message` and `receive`
-  convert from and to the messages on the CPU;
+- models and memory are on the trainer's device (but see `mixing_device`);
 - its state between rounds is tensors [n, …] in `memory`. They are replaced, never changed in place,
   so that a copy of the dictionary is a copy of the state. Only `scaffold.ScaffoldRound` differs;
-- `restart` resets state whose sum over all peers must stay constant, because the peers changed;
-- a class that also derives from `finishing.Finishes` gets a call after the last round;
-- users derive from these classes: a member without an underscore stays, and so do the calls that
-  the built-in algorithms make to it (docs/reference/surface.txt, tests/releases).
+- users derive from these classes. So later releases must keep each public attribute, and the calls
+  that the built-in algorithms make to it (docs/reference/surface.txt, tests/releases).
 """
 
 from __future__ import annotations
@@ -48,8 +47,7 @@ Memory = dict[str, Tensor]
 class Algorithm(abc.ABC):
     """One algorithm, applied to the models of a trainer: the built-in one or a training script."""
 
-    # The names of the vectors (d values each) in a message, in order, and of the scalars after
-    # them.
+    # The names of the vectors and of the scalars in a message, in order.
     exchanged: tuple[str, ...] = ("model",)
     scalars: tuple[str, ...] = ()
     # Whether `weigh` computes the mixing weights from the scalars.
@@ -61,8 +59,7 @@ class Algorithm(abc.ABC):
     # Whether `local` changes the models only by `trainer.run`, and `mix` gets and changes only the
     # part that was exchanged. Other algorithms get whole messages.
     only_averages = False
-    # The caller sets this if the job has `training.round_s`. Else a round has a fixed number of
-    # steps.
+    # The caller sets this for rounds by the clock.
     clock: RoundClock | None = None
     _trains = True  # False if `local` does not change the models
 
@@ -72,7 +69,7 @@ class Algorithm(abc.ABC):
         self.memory: Memory = {}
         self.traits = settings.traits
         self._round = 1  # the round of the last message
-        self.__message: Tensor | None = None  # supplies the values that were not exchanged
+        self.__message: Tensor | None = None
 
     @abc.abstractmethod
     def local(self, round: int) -> Tensor:
@@ -185,8 +182,8 @@ class Algorithm(abc.ABC):
 
     def part(self, round: int) -> SentValues:
         """Describe the part of a message that this round exchanges."""
-        # Differences of STATE values may be sent (see `takes_over`). An accelerated consensus
-        # changes the mixed model further, so its model is no STATE.
+        # A ROUND field is averaged as it was sent. For a STATE field, differences may be sent (see
+        # `takes_over`). An accelerated consensus changes the mixed model further, so it is ROUND.
         fields = [Field(name, Kind.ROUND) for name in self.exchanged]
         if self.takes_over and not self.settings.accelerates:
             fields[0] = Field(fields[0].name, Kind.STATE)
@@ -212,16 +209,13 @@ class Algorithm(abc.ABC):
         )
 
     def take_fragment(self, round: int) -> Tensor:
-        """Return the models as the result of `local`, float32 [n, d]. `message` cuts out the
-        round's part later.
-
-        A class from outside gets a copy, which it may keep or change. The built-in ones do neither,
-        and save the memory of a model."""
+        """Return the whole models as the result of `local`, float32 [n, d]. A user's class gets a
+        copy. `message` cuts out the round's fragment later.
+        """
         self._round = round
         return self._as_result()
 
     def _as_result(self) -> Tensor:
-        """Return the models for `local` to return: x itself, or a copy for a user's class."""
         return self.x if is_built_in(self) else self.x.clone()
 
     def put_fragment(self, mixed: Tensor) -> None:
@@ -293,8 +287,8 @@ class Algorithm(abc.ABC):
         """
         memory = dict(self.memory)
         failed_local_keeps_models = self.trainer.fails_unchanged or not self._trains
-        # With `only_averages`, `mix` changes only the memory and the exchanged values. And if a
-        # failed `local` keeps the models, only the memory has to be put back.
+        # With `only_averages`, `mix` changes only the memory and the exchanged values. A `local` is
+        # undone only if it fails. If that keeps the models, only the memory has to be put back.
         is_partial_copy_enough = self.only_averages and (mixes or failed_local_keeps_models)
         if not is_partial_copy_enough:
             return partial(self.restore, self.state())

@@ -1,8 +1,9 @@
 """Runs the built-in trainer's rounds by the clock (`training.round_s`), for one peer.
 
 A fast peer takes more local steps in a round than a slow peer. So each peer scales its update to
-the effective steps (`learner.job.pace`). A part of this scaling is done in advance, by a factor of
-the learning rate (`lr_share`).
+the effective steps (`learner.job.pace`). Scaling afterwards is exact only for small learning rates.
+So the clock predicts the scale, and applies a part of it in advance, as the factor `lr_share` on
+the learning rate.
 
 Rules kept here:
 - a round has at least one step, and takes a further step if that is expected to end in time;
@@ -42,7 +43,7 @@ class RoundClock:
         self._worked_s = worked_s
         self._start: Tensor | None = None  # the model before the steps, until they are scaled
         self._elapsed_s = 0.0  # the duration of the round so far
-        self._lr_share = 1.0  # the factor of the round's learning rate
+        self._lr_share = 1.0
         self._recent_steps: deque[int] = deque(maxlen=pace.RECENT)  # of the last rounds
         self.effective = self.counted = 0
         self.scale = 1.0
@@ -79,8 +80,7 @@ class RoundClock:
     def normalise(self, momentum: Tensor | None = None) -> None:
         """Scale the round's update to the effective number of steps.
 
-        If the momentum is reset in each round, pass its initial value, float32 [1, d], as
-        `momentum`. The move that this momentum causes is then made equal at all peers.
+        If the `momentum` is reset in each round, pass its initial value, float32 [1, d].
         """
         trainer = self._trainer
         beta = self._job.restarted_momentum  # 0 if the momentum is kept from round to round
@@ -98,8 +98,9 @@ class RoundClock:
         # The learning rate has already applied the factor `share`.
         scaled = start.lerp(trainer.x.cpu(), self.scale / share)
         if momentum is not None:
-            # `carried(k)` is how far k steps move along the initial momentum. That move must be as
-            # long as in `counted` steps, so add what is missing after the scaling.
+            # `scale` fits the move that the gradients cause. The steps also move along the initial
+            # momentum, by `carried(k)` in k steps. Correct that move to what `counted` steps give,
+            # so that it is equal at all peers.
             missing = pace.carried(self.counted, beta) - self.scale * pace.carried(done, beta)
             scaled -= trainer.lr * missing * momentum.cpu()
         trained = trainer.layout.trained

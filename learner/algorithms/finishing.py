@@ -5,8 +5,8 @@ Rules kept here, in a daemon and in the laboratory:
   of their own, with another meaning;
 - it comes after the last exchange, also after an early end, and before the merge. So the peers
   still end with one model;
-- it comes once for the rounds that a peer has trained. A peer that takes its model from others
-  after their last round gets none, and a run that goes on later gets another at its new end.
+- it comes once, when a peer's own training ends. A peer that takes its model from others after
+  their last round gets no call. A run that is continued later gets another at its new end.
 """
 
 from __future__ import annotations

@@ -1,23 +1,23 @@
 """The rounds of `dpsgd` and `scaffold` with compressed messages.
 
-Theory of operation. All members have the joint weights z, as `start` in the algorithm's memory. The
-reference r is z plus `scaffold`'s lookahead, which all members compute alike, so it costs no bytes.
+Theory of operation. All members have the joint weights z. The reference r is z plus `scaffold`'s
+lookahead. All members compute r alike, so it need not be sent.
 A member with the model x and the remainder e sends a compressed change q ≈ x + e − r. Then:
 - e ← x + e − r − q
 - x, z ← r + mean q
 
 So what compression has left out is sent later (error feedback), and each script has the joint
-model. `scaffold` also compresses its tracker, and updates as without compression. Compare
-SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 2023).
+model. `scaffold` also compresses its tracker, and uses it as `learner.algorithms.scaffold`
+describes. Compare SparseLoCo (Sarfi et al., 2025) and SCAFCOM (Huang, Li & Li, 2023).
+
+Compiled kernels do the arithmetic, on one `Block` of the w exchanged weights at a time.
 
 Rules kept here:
 - z, the momentum and its factors follow from the messages alone. So every member computes them,
   even a member without a gradient of its own;
-- these computations use no operation that one processor may fuse and another not. A difference
-  would still do no harm, because the members compare their references
-  (`learner.exchange.joint_model`);
-- whole models, or a model from the other side of a split, make a new joint model, whose momentum
-  begins at zero.
+- all members must get the same bits. So these computations avoid operations that only some
+  processors fuse, such as multiply-add. As a safeguard, the members compare their references
+  (`learner.exchange.joint_model`).
 """
 
 from __future__ import annotations
@@ -57,9 +57,11 @@ class JointMean(Protocol):
     """The weighted mean of a round's messages. Threads may read different blocks at once."""
 
     is_new_model: bool
-    """Whether it mixes models that were trained apart, so that its move is no momentum."""
+    """Whether it mixes models that were trained apart: whole models, or one from the other side of
+    a network split. The move to their mean is not progress, so the momentum restarts at zero.
+    """
     tracker_count: int
-    """How many of the messages that count have a tracker."""
+    """How many of the messages in the mean have a tracker."""
 
     def exact(self, field: Field) -> Tensor:
         """Return the mean of the buffers or of a scalar, float32 [1, k]."""
@@ -83,7 +85,7 @@ class Reference:
     beta: float
 
     def terms(self, block: Block) -> tuple[Floats, Halves, float]:
-        """Return a block of each field, for a kernel."""
+        """Return a block of z, a block of the momentum, and beta, as a kernel's arguments."""
         momentum = ZEROS.view(numpy.uint16) if self.momentum is None else self.momentum[block.part]
         return self.start[block.part], momentum, self.beta
 
@@ -109,7 +111,7 @@ class JointRound(Round):
         return Blocks(self.tensor_sizes)
 
     def reference(self) -> Reference:
-        """Return the reference, until the joint model changes. The memory must have z."""
+        """Return r, which is valid until the joint model changes. The memory must have z."""
         memory = self.algorithm.memory
         momentum = self.blocks.array(memory["momentum"]) if self._beta else None
         return Reference(self.blocks.array(memory[START]), momentum, self._beta)
@@ -131,8 +133,8 @@ class JointRound(Round):
         self.algorithm.memory = {START: start}
 
     def mix_model(self, mean: JointMean, then: Callable[[Block, Floats], T]) -> list[T]:
-        """Give the trainer its next model. `then` gets each block of the mean weights while that is
-        in the cache; return its results."""
+        """Give the trainer its next model. Call `then` with each block of the mean weights while
+        that is in the cache, and return the results of these calls."""
         trainer = self.algorithm.trainer
         rows = [trainer.x[:, part].cpu() for part in self.weight_ranges]
         own = self.blocks.views(*rows)
@@ -148,7 +150,8 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
     """The joint rounds of `scaffold`, for one peer."""
 
     def tracker(self) -> Callable[[Block], Floats]:
-        """Return what reads t = d + λc, until the correction changes."""
+        """Return a function that computes a block of this peer's tracker. It is valid until the
+        correction changes."""
         gradient = self.blocks.array(self._gradient())
         correction = self.blocks.array(self._history()["correction"])
         return lambda block: kernels.tracker_of(
@@ -156,12 +159,14 @@ class JointScaffoldRound(ScaffoldRound, JointRound):
         )
 
     def use_state(self, state: Memory) -> None:
-        """The correction and the momentum exist only together, so a missing one is zero."""
+        """Take the members' common `state`, and keep this peer's own entries."""
         memory = self.algorithm.memory
         own = {name: memory[name] for name in (*OWN, *OF_THE_MESSAGE, "round") if name in memory}
-        own.pop("norm", None)  # its gradients have shrunk while it trained alone
+        # This peer's gradients have shrunk while it trained alone. Compared with their norm, the
+        # next gradient could be rejected as too large.
+        own.pop("norm", None)
         memory = {"beta": torch.zeros(1, 1, dtype=CORRECTION_DTYPE)} | own | state
-        for name in HISTORY:
+        for name in HISTORY:  # `ScaffoldRound` needs both the correction and the momentum
             if name not in memory:
                 memory[name] = torch.zeros_like(state[START], dtype=CORRECTION_DTYPE)
         self.algorithm.memory = memory
@@ -238,5 +243,5 @@ def _contiguous(vector: NDArray[Any], block: Block) -> NDArray[Any]:
 
 
 def joint_round_of(algorithm: Algorithm) -> JointRound:
-    """Return what runs the rounds of one peer's `dpsgd` or `scaffold`, joint or not."""
+    """Return the `Round` for one peer's `dpsgd` or `scaffold`. It also runs uncompressed rounds."""
     return JointScaffoldRound(algorithm) if type(algorithm) is Scaffold else JointRound(algorithm)

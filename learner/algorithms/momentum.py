@@ -17,7 +17,6 @@ GLOBAL_MOMENTUM = "momentum"  # m
 LOCAL_MOMENTUM = "local"  # m̂; while it is absent, it equals m
 MODEL_BEFORE = "before"  # the model after its last exchange
 LR_SUMS = "moved"  # the sum of η since that exchange, [n, number of fragments]
-# `steps_ahead` writes further keys, which begin with "ahead.".
 
 
 class QGDSGDm(Algorithm):
@@ -41,8 +40,8 @@ class QGDSGDm(Algorithm):
     To save GPU memory, only m̂ is on the models' device. The rest is on the `mixing_device`.
     """
 
-    takes_over = True  # `mix` replaces the model by the mixed one
-    only_averages = True  # `mix` needs only the fragment that was exchanged
+    takes_over = True
+    only_averages = True
 
     def local(self, round: int) -> Tensor:
         device = mixing_device(self)
@@ -92,8 +91,10 @@ class QGDSGDm(Algorithm):
         return lr
 
     def steps_ahead(self, steps: int) -> None:
-        """Take the first steps of the next round with the old momentum, and keep what `_correct`
-        needs.
+        """Take the first steps of the next round, and keep what `_correct` needs.
+
+        After k steps, the initial momentum is in m̂ with the factor βᵏ, and in x with the factor
+        −Σ_j η_j βʲ⁺¹ for j = 1 … k.
         """
         beta = self.settings.optimizer.momentum
         device = mixing_device(self)
@@ -104,8 +105,8 @@ class QGDSGDm(Algorithm):
         # It is copied, because a checkpoint must not have one tensor under two keys.
         self.memory = {**memory, LOCAL_MOMENTUM: start.clone()}
         lr_sum = 0.0
-        factor_in_momentum = 1.0  # the factor with which `start` enters m̂
-        factor_in_x = 0.0  # the factor with which `start` enters x
+        factor_in_momentum = 1.0
+        factor_in_x = 0.0
         for _ in range(steps):
             lr = self._step()
             lr_sum = lr_sum + lr
@@ -121,7 +122,6 @@ class QGDSGDm(Algorithm):
         }
 
     def _pop_ahead(self) -> Memory:
-        """Remove the entries that `steps_ahead` has written from the memory, and return them."""
         ahead = {key: kept for key, kept in self.memory.items() if key.startswith("ahead.")}
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
@@ -182,8 +182,8 @@ class DSquared(Algorithm):
     Lian, Yan, Zhang & Liu, "D²: Decentralized training over decentralized data", ICML 2018,
     Algorithm 1).
 
-    It removes the effect of the variance between the peers' data, and needs λ_n(W) > −1/3
-    (Assumption 1). Therefore it mixes with (W + I) / 2, which fulfils this for every symmetric W.
+    It removes the effect of the variance between the peers' data. It needs all eigenvalues of W to
+    exceed −1/3 (Assumption 1), so it mixes with (W + I) / 2, which fulfils this for symmetric W.
     """
 
     def local(self, round: int) -> Tensor:
@@ -209,7 +209,7 @@ class ExactDiffusion(Algorithm):
     heterogeneous data", NeurIPS 2021.
 
     c is what the exchange adds to a peer's own steps. It keeps the model from moving to the local
-    data, and its sum over all peers is 0. W is (W + I) / 2, as in D².
+    data, and its sum over all peers is 0. Like D², it mixes with (W + I) / 2.
     """
 
     def local(self, round: int) -> Tensor:

@@ -2,8 +2,7 @@
 
 The inner steps are a round's `local_steps` with the job's optimizer (SGD, Adam, AdamW). The outer
 optimizer takes one step per round along their update, with `algorithm.outer_lr` and
-`algorithm.outer_momentum`. That momentum carries a fraction of the earlier rounds' updates into
-each outer step, as SGD's momentum does with gradients.
+`algorithm.outer_momentum`.
 """
 
 from __future__ import annotations
@@ -26,7 +25,6 @@ class GossipNesterov(Algorithm):
         x ← W(x − ν(Δ + μm))     a Nesterov step, and then the average with the neighbours
     """
 
-    # `mix` replaces the model by the mixed message, so async peers may exchange differences.
     takes_over = True
 
     def local(self, round: int) -> Tensor:
@@ -38,9 +36,7 @@ class GossipNesterov(Algorithm):
         momentum = options.outer_momentum * momentum + outer_gradient
         self.memory = {"momentum": momentum}
         sent = before - options.outer_lr * (outer_gradient + options.outer_momentum * momentum)
-        # The outer step is for the parameters only. Buffers, such as BatchNorm's statistics, are
-        # sent as the local steps have left them.
-        return self.with_own_buffers(sent)
+        return self.with_own_buffers(sent)  # buffers take no outer step
 
     def mix(self, mixed: Tensor) -> None:
         self.trainer.put(mixed)
@@ -84,7 +80,7 @@ class NoLoCo(Algorithm):
     there).
     """
 
-    exchanged = ("model", "update")  # a message has x and then Δ
+    exchanged = ("model", "update")  # x and Δ
 
     def local(self, round: int) -> Tensor:
         before = self.x.clone()

@@ -22,8 +22,8 @@ class StochasticGradientPush(Algorithm):
     Rabbat, "Stochastic Gradient Push", ICML 2019, Algorithm 1; push-sum: Kempe, Dobra & Gehrke,
     FOCS 2003).
 
-    P is the mixing matrix, w the mass, z the real model, g its gradient and η the learning rate.
-    `self.x` holds z; the formula's x exists only in the messages.
+    P is the mixing matrix, w the mass, and z the real model. `self.x` holds z; the formula's x
+    exists only in the messages.
 
     The job's optimizer takes the local steps on z. With `algorithm.weighting` = samples, a peer's
     number of records is its initial mass and multiplies its updates. Then the peers minimise the
@@ -33,9 +33,6 @@ class StochasticGradientPush(Algorithm):
     scalars = ("mass",)
 
     def local(self, round: int) -> Tensor:
-        """Take the local steps. Returns each peer's message: its model times its mass, then the
-        mass.
-        """
         before = self.x.clone()
         mass = self._mass()
         self._take_steps()
@@ -44,7 +41,6 @@ class StochasticGradientPush(Algorithm):
         return torch.cat([pushed, mass], dim=1)
 
     def mix(self, mixed: Tensor) -> None:
-        """Set each model to the ratio of the mixed values and the mixed mass."""
         pushed, mass = self.split(mixed)
         self.memory = {"mass": mass}
         self.trainer.put(pushed / mass)
@@ -55,9 +51,6 @@ class StochasticGradientPush(Algorithm):
         return pushed / mass
 
     def _mass(self) -> Tensor:
-        """Return each peer's mass, float32 [n, 1]. Before the first mixing it is the peer's
-        weight.
-        """
         return self.memory.get("mass", self._peer_weights())
 
     def _peer_weights(self) -> Tensor:
@@ -76,13 +69,12 @@ class AgeMerging(Algorithm):
     The mixing weights only select the neighbours. A peer that just joined has little influence.
     """
 
-    takes_over = True  # `mix` replaces the model by the mixed one
+    takes_over = True
     scalars = ("age",)
-    reweighs = True  # `weigh` is called before each mixing
+    reweighs = True
 
     def local(self, round: int) -> Tensor:
-        """Take the local steps. Returns each peer's message: its model, then its age."""
-        # The job's steps, not those taken. So all peers age alike, also in rounds by the clock.
+        # Count the planned steps, so that all peers age alike in rounds by the clock too.
         steps = self.trainer.steps_left
         self._take_steps()
         age = self.memory.get("age", self.x.new_zeros(len(self.x), 1)) + steps
@@ -90,11 +82,8 @@ class AgeMerging(Algorithm):
         return torch.cat([self.x, age], dim=1)
 
     def weigh(self, weights: Tensor, scalars: Tensor) -> Tensor:
-        """Replace the mixing weights by weights in proportion to the neighbours' ages (`scalars`).
-        If all these ages are 0, the weights stay as they are. Each receiver also takes the highest
-        of these ages as its own.
-
-        `weights` is [receivers, senders], and `scalars` is [senders, 1].
+        """Weight by age, and store the highest age as the receiver's own. `weights` is
+        [receivers, senders], and `scalars` has the ages, [senders, 1].
         """
         ages = (weights > 0) * scalars[:, 0]
         self.memory = {"age": ages.amax(dim=1, keepdim=True).to(self.x.device)}

@@ -2,8 +2,7 @@
 
 A round has two calls. `snapshot` takes the local steps and returns the message. `apply` updates the
 model with the result of the exchange. With `training.delay`, the first steps of the next round come
-between the two, and their change is added to the mixed model. Waiting for the exchange is a delay
-of zero steps.
+between the two, and their change is added to the mixed model.
 
 `Round` uses the methods of `Algorithm`, which users may have overridden and which need whole
 tensors. `learner.algorithms.scaffold.ScaffoldRound` works piece by piece instead.
@@ -50,7 +49,7 @@ class Round:
 
     @cached_property
     def weight_ranges(self) -> Ranges:
-        """Where those weights are in a model. The exchanged ranges go on with the buffers."""
+        """The exchanged ranges of a model without those of the buffers, which come last."""
         trained = self.algorithm.trainer.layout.trained
         return tuple(part for part in self.algorithm.exchanged_ranges if part.start < trained)
 
@@ -91,8 +90,7 @@ class Round:
             self._take_steps_ahead(steps)
 
     def apply(self, mixed: Vector) -> None:
-        """Update the models from W @ messages. If a message is just the model, write the result
-        directly into the model's memory."""
+        """Update the models from W @ messages."""
         algorithm = self.algorithm
         if self._writes_over_model and not isinstance(mixed, Tensor):
             mixed = write(mixed, algorithm.x[0])
@@ -108,7 +106,7 @@ class Round:
         pair = self._whole(sent).clone(), self._whole(received).clone()
         if weighs_records(self.algorithm.settings) or is_built_in(self.algorithm):
             self.algorithm.meet_by(share, *pair)
-        else:
+        else:  # the share is 1/2, and a user's class may have overridden `meet`
             self.algorithm.meet(*pair)
 
     def savepoint(self, sent: Vector) -> Callable[[], None]:
@@ -141,7 +139,6 @@ class Round:
     def _writes_over_model(self) -> bool:
         """Whether the average can be written directly into the model's memory."""
         algorithm = self.algorithm
-        # Whether the message is the whole model and nothing else.
         is_model = algorithm.only_averages and not algorithm.scalars and algorithm.part(1).is_whole
         return is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
 

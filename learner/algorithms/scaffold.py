@@ -4,27 +4,29 @@ Theory of operation. Against client drift, each step adds a correction c to its 
 gradient of all peers less the own one, as measured in the last round (Karimireddy et al.,
 "SCAFFOLD", ICML 2020; on graphs: Liu, Lin, Koloskova & Stich, "Decentralized gradient tracking with
 local steps", 2023). With d the mean of a round's own gradients, a peer sends the tracker t = d + λc
-beside its model, and computes c ← λc + Σ_j W_ij (t_j − t_i). The partners' corrections add up to
-zero.
+beside its model, and computes c ← λc + Σ_j W_ij (t_j − t_i). λ is `KEPT`. The corrections of all
+peers add up to zero.
 
 An *outer momentum* works over rounds instead of steps: each round repeats the fraction beta of
 the mixed model's last move (Nesterov's method; Douillard et al., "DiLoCo", 2023). That makes up for
 a peer's batch being smaller than the batch of all peers together. The momentum follows the mixed
-model, so it has no owner's bias. Its lookahead moves the weights within a round's first step, so a
-mixed model is a plain average, and keeps the bounds that scripts clamp to.
+model, so it has no owner's bias. The repeated move, the lookahead, is made in the next round's
+first step. So a mixed model is a plain average, and keeps the bounds that a script clamps to.
 
-Only the own gradient can resist c, and Adam follows even a tiny c at full speed. So c is capped,
-for each weight, at a multiple of |d|. Both c and the momentum come from the last round, and may be
-out of date. So in each round, `scaffold_evidence` adapts beta, and the gain (0 to 1) that scales
-each tensor's correction. A model that swings gets shorter steps (`learner.job.damping`). SGD with
-shortened steps needs no cap, and has the largest beta.
+Three safeguards keep this stable:
+- Adam normalizes gradients, so where a weight's own gradient is near zero, even a tiny c would move
+  it at full speed. So c is *capped*, for each weight, at a multiple of |d|.
+- c and the momentum come from the last round, and may be out of date. So `scaffold_evidence` adapts
+  beta, and the *gain* (0 to 1) that scales each tensor's correction.
+- If successive mean gradients oppose each other, the peers shorten their steps by a `Scaling`
+  (`learner.job.damping`). SGD with shortened steps needs no cap, and has the largest beta.
 
 Rules kept here:
 - d comes from real gradients, and is divided by the steps that were really taken;
 - a peer without a tracker says so in its message. It neither changes its partners' corrections nor
   its own, and only averages its model;
 - a mean gradient far above the earlier ones, or above the partners', is not used. It may come from
-  a bad record, which Adam's steps hide at home, but which would spoil the partners' second moments;
+  a bad record. Adam limits the harm at this peer, but it would spoil the partners' second moments;
 - an old correction is dropped. So it begins at zero after a join, a restart or an absence;
 - a peer that mixes with no other one trains as it would alone.
 """
@@ -62,12 +64,12 @@ from learner.training.local_training import (
     ScalesSteps,
 )
 
-SAMPLE_VALUES = 1 << 15  # the tests of the whole model read at most so many weights
+SAMPLE_VALUES = 1 << 15  # `judge_model` and `_has_partner` read at most so many weights
 # A norm is "far above" another norm if it is this many times as large. A guess: healthy norms vary
 # less.
 MAX_JUMP = 10.0
-# The norm with which the next one is compared grows by at most this factor a round. So a new scale
-# gets through after some rounds, but a bad record in successive rounds does not.
+# A mean gradient's norm is compared with the last one, whose stored value grows by at most this
+# factor a round. So a lasting rise is accepted after some rounds, but a short one is not.
 MAX_GROWTH = 2.0
 MAX_AGE = 2  # the rounds for which a correction stays valid, so that it outlasts one missed round
 # If mixing changes a tracker by less than this fraction of its norm, the peer had no partner.
@@ -98,15 +100,14 @@ OF_THE_MESSAGE = ("gradient", "has_tracker", "tracker")
 class Scaffold(Algorithm):
     """The algorithm with the methods that users may override. `ScaffoldRound` does the work.
 
-    For this class itself, `round_of` returns a `ScaffoldRound`, which changes the memory in place.
-    A user's subclass is run through `local` and `mix`, which build whole messages and new tensors.
+    Only a user's subclass is run through `local` and `mix`, which build whole messages and new
+    tensors (see `round_of`).
     """
 
-    # The names of the vectors and of the scalars in a message. "gradient" is the tracker t.
-    exchanged = ("model", "gradient")
+    exchanged = ("model", "gradient")  # "gradient" is the tracker t
     scalars = (HAS_GRADIENT.name, LOG_NORM.name)
-    takes_over = True  # `mix` replaces the model by the mixed model
-    only_averages = True  # `mix` gets and changes only the exchanged part of the model
+    takes_over = True
+    only_averages = True
 
     def __init__(self, trainer: LocalTraining, settings: job.Job) -> None:
         super().__init__(trainer, settings)
@@ -127,16 +128,13 @@ class Scaffold(Algorithm):
         return messages[:, : self.fragments.values]
 
     def local(self, round: int) -> Tensor:
-        """Take the round's steps, and return the messages as one tensor."""
         message = ScaffoldRound(self).snapshot(round)
         return dense(message, self.message_values)
 
     def mix(self, mixed: Tensor) -> None:
-        """Update the models and the memory from the weighted means of the messages."""
         ScaffoldRound(self, in_place=False).apply(mixed.cpu())
 
     def state(self, *, copy: bool = True) -> dict[str, Tensor]:
-        """Return all that later rounds depend on: a copy, or the tensors themselves."""
         state = super().state(copy=copy)
         if copy:
             # The rounds change the memory's tensors in place, so a copy needs clones of them.
@@ -146,17 +144,15 @@ class Scaffold(Algorithm):
         return without(state, "memory.gradient")  # a resumed round does not read it
 
     def restore(self, state: dict[str, Tensor]) -> None:
-        """Continue from a result of `state`."""
         super().restore(state)
         # The tensors will be changed in place, and may be views of a checkpoint's file.
         self.memory = {name: tensor.clone() for name, tensor in self.memory.items()}
-        # Up to 0.6.0, each weight had a gain and a beta. The next exchange finds today's factors.
+        # Up to 0.6.0, each weight had a gain and a beta. The next exchange sets new ones.
         if "beta" in self.memory and self.memory["beta"].shape[1] > 1:
             self.memory.pop("gain", None)
             self.memory["beta"] = torch.zeros_like(self.memory["beta"][:, :1])
 
     def savepoint(self, *, mixes: bool) -> Callable[[], None]:
-        """Return a function that undoes the next mixing (if `mixes`), or the next local steps."""
         if mixes or self.trainer.fails_unchanged or not is_built_in(self):
             return super().savepoint(mixes=mixes)
         # The built-in steps change no tensor of the memory. So the base class's `state` is enough,
@@ -165,9 +161,7 @@ class Scaffold(Algorithm):
 
 
 class ScaffoldRound(Round):
-    """Runs the rounds of `scaffold`, piece by piece. `snapshot` takes the local steps and makes the
-    message. After the exchange, `apply` gets the weighted mean of the partners' messages and this
-    peer's. A message is:
+    """Runs the rounds of `scaffold`, piece by piece. A message is:
 
         | weights | averaged buffers | 1 if there is a tracker, else 0 | log ‖t‖, or 0 | tracker t |
 
@@ -182,17 +176,15 @@ class ScaffoldRound(Round):
         """
         super().__init__(algorithm)
         assert isinstance(algorithm.trainer, CorrectsGradients)
-        # The trainer, typed with the methods for corrections.
         self._corrected: CorrectsGradients = algorithm.trainer
         self._in_place = in_place
-        # Where the exchanged values are in a model: first the weights, then the averaged buffers.
         self._ranges = algorithm.exchanged_ranges
 
     # Before the exchange.
 
     def snapshot(self, round: int, *, copy: bool = True, span: int = 1) -> Vector:
         """Take the round's steps, and return the message. It is never a copy: it reads the model,
-        the gradient and the correction on demand. The steps cover `span` rounds, up to `round`.
+        the gradient and the correction on demand.
         """
         algorithm = self.algorithm
         self._begin(round - span + 1)
@@ -221,10 +213,9 @@ class ScaffoldRound(Round):
         """
         memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
         ahead_change = memory.pop("ahead.change", None)
-        # Start anew if the correction is too old, or if the peer has gone back to an earlier round.
         if "round" in memory:
             age = round - int(memory["round"][0])
-            if not 0 <= age <= MAX_AGE:
+            if not 0 <= age <= MAX_AGE:  # negative if the peer has gone back to an earlier round
                 memory = {}
         is_resumed = "start" in memory  # the round has begun before, and comes from a checkpoint
         if not is_resumed:
@@ -307,12 +298,16 @@ class ScaffoldRound(Round):
         algorithm.memory = without(algorithm.memory, "start", *OF_THE_MESSAGE)
 
     def update(self, passes: Passes) -> None:
-        """Take the mean weights, and compute the next turn's correction, momentum and scaling."""
+        """Run the two passes, and choose the next turn's beta, gains and scaling.
+
+        The first pass stores the mean tracker, which estimates all peers' mean gradient. The second
+        mixes the model, and updates the correction and the momentum.
+        """
         algorithm = self.algorithm
         memory = algorithm.memory
         trainer = algorithm.trainer
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
-        share = passes.scalar(HAS_GRADIENT)  # the total mixing weight of the peers with a tracker
+        share = passes.scalar(HAS_GRADIENT)
         mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
         has_partner = self._has_partner(passes, mean_gradient, share)
@@ -324,7 +319,7 @@ class ScaffoldRound(Round):
             mean_gradient=mean_gradient.where(is_used, 0.0),
         )
         scaling = trainer.scaling if isinstance(trainer, ScalesSteps) else Scaling()
-        if not has_partner.all():
+        if not has_partner.all():  # a peer that is alone does not shorten its steps
             scaling = replace(scaling, kind="")
         is_sgd = scaling.kind == SGD
         beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
@@ -340,6 +335,7 @@ class ScaffoldRound(Round):
         gains = passes.update(vectors, share * corrects, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
+        # True if this peer has a tracker (1), but a partner has none (the share is below 1).
         is_incomplete = bool(has_tracker[0] > share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory
@@ -366,6 +362,7 @@ class ScaffoldRound(Round):
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
         if passes.tracker_count is not None:
             return torch.tensor([[passes.tracker_count > 1]])
+        # Without a partner, the mean is just the own tracker times its mixing weight.
         own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
         change = (mean_gradient - share * own).norm(dim=1, keepdim=True)
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
@@ -390,12 +387,8 @@ class ScaffoldRound(Round):
         return self.algorithm.memory.get("gradient", zeros).cpu()
 
     def apply_late(self, share: float | Tensor, sent: Vector, received: Vector) -> None:
-        """Apply an exchange with one partner that has completed after its round. Only the models
-        are mixed, not the trackers.
-
-        `share` is the mixing weight of the partner's message `received`, and `sent` is the message
-        that the partner got from this peer. In a simulation, `share` is 0 for the peers that take
-        no part.
+        """Like `Round.apply_late`, but mix only the models, not the trackers. `share` is 0 for
+        simulated peers that take no part.
         """
         for place, x in edit_pieces(self.algorithm.trainer, self._ranges):
             part = place.in_message
@@ -456,8 +449,11 @@ class ScaffoldRound(Round):
 
 
 def are_possible_scalars(has_tracker: float, log_norm: float, *, piece_norm: float) -> bool:
-    """Whether a healthy peer can send these two scalars beside a tracker of which one piece has
-    the norm `piece_norm`. No piece exceeds the whole; MAX_JUMP leaves room for compression."""
+    """Whether a healthy peer can have sent these two scalars.
+
+    `piece_norm` is the norm of one piece of the message's tracker. It cannot exceed the norm of the
+    whole tracker, exp(`log_norm`), except by compression, for which MAX_JUMP leaves room.
+    """
     max_log_norm = math.log(torch.finfo(torch.float32).max)
     is_in_range = has_tracker in (0, 1) and abs(log_norm) <= max_log_norm
     return is_in_range and piece_norm <= MAX_JUMP * math.exp(log_norm)

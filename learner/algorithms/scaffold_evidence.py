@@ -1,13 +1,16 @@
 """Adapts the strength of `scaffold`'s correction and outer momentum, which are both a turn old.
 
-A tensor's *gain* says how well its last correction has foretold the new one. The momentum has one
-factor, *beta*, which three tests of the whole model limit:
-- it *descends* if the loss falls along most of its last move, or of its way over many rounds. That
-  raises a limit from zero. So a learning rate that is too high gets little momentum;
-- it *arrives* at an optimum if the mean gradient shrinks. Beta stays below the ratio of its
-  squared norms, as in the conjugate gradients of Fletcher and Reeves;
-- it *retreats* if the mean gradient leads back to where it was many rounds ago. A GAN's players
-  circle like that, although each move goes downhill. That halves a second limit.
+A tensor's correction is multiplied by its *gain*, which is high if the last two corrections agree.
+
+The momentum is multiplied by *beta*, the lowest of three limits. Each comes from a test of the
+whole model. The loss falls along a move if the move opposes the mean gradient.
+- *Descent.* This limit begins at zero. It rises if the loss falls along the model's last move, or
+  along its way over many rounds. So a learning rate that is too high gets little momentum.
+- *Arrival.* Near an optimum, the mean gradient shrinks. This limit is its squared norm over that of
+  the last round, as in the conjugate gradients of Fletcher and Reeves.
+- *Retreat.* This limit is halved if the loss falls towards where the model was many rounds ago. A
+  GAN's players circle like that, although each move goes downhill.
+
 With gains and beta at zero, `scaffold` is D-PSGD. All evidence comes from the messages, so it
 needs no loss, and nothing further leaves a peer.
 """
@@ -31,7 +34,7 @@ MAX_BETA = 0.8
 # even with just the right momentum the loss rises slightly along a move.
 DESCENT_RISE = 0.75
 DESCENT_FALL = 0.1
-# A threshold of `_opposition`, which noise seldom reaches. A retreat must last for two rounds.
+# The `_opposition` above which the model retreats. Noise seldom reaches it.
 RETREAT = 0.25
 # The retreat limit of beta rises by this amount in each round without a retreat. That is
 # slow, because a model that circles retreats only in a part of each circle.
@@ -65,11 +68,12 @@ class Gains:
             self.sums[:, :, tensor] += torch.stack([each[:, values].sum(1) for each in products])
 
     def result(self, overlap_share: float) -> Tensor:
-        """Return the gains, [n, tensors].
+        """Return the gains, [n, tensors]: (⟨next, last⟩ / max(‖next‖², ‖last‖²))², or 0 if the two
+        corrections oppose each other.
 
-        Steps during an exchange begin at an owner's drifted model. Their gradients alternate from
-        turn to turn until a correction ends that drift, so the gain is at least their fraction of
-        the turn's steps.
+        The gain is at least `overlap_share`, the fraction of a turn's steps that are taken during
+        the exchange. Those steps begin at the drifted, unmixed model, and their gradients alternate
+        from turn to turn. So the corrections disagree, although only they can end the drift.
         """
         agreement = self.sums[0] / self.sums[1:].amax(0)
         return agreement.nan_to_num(0).relu().square().clamp(min=overlap_share).clamp(max=MAX_GAIN)
@@ -95,9 +99,8 @@ def judge_model(
         """Return what the previous round's tests have stored under `name`."""
         return memory.get(name, default).cpu()
 
-    # Test 1, descent. `ascent` is positive if the loss rises along the last move. `retreat` is
-    # positive if it rises along the way from the `past` model to the current one. The limit rises
-    # if the loss falls along at least one of the two.
+    # `ascent` is positive if the loss rises along the last move. `retreat` is positive if it rises
+    # along the way from the `past` model to the current one.
     past = last("past", start)
     ascent = _opposition(mean_gradient, momentum)
     retreat = _opposition(mean_gradient, start - past)
@@ -105,11 +108,10 @@ def judge_model(
     change = DESCENT_RISE * descent.relu() - DESCENT_FALL * ascent.relu()
     descent_limit = (last("limit", torch.zeros(1)) + change).clamp(0, MAX_BETA)
 
-    # Test 2, arrival. The faster the mean gradient shrinks, the lower is this limit.
     last_gradient = last("mean_gradient", mean_gradient)
     arrival_limit = _ratio(mean_gradient, last_gradient).square()
 
-    # Test 3, retreat. It must be seen both in this round and in the previous round.
+    # A retreat counts only if the previous round had one too.
     is_retreating = torch.minimum(retreat, last("retreat", retreat)) > RETREAT
     retreat_limit = last("beta_limit", torch.tensor(MAX_BETA))
     retreat_limit = torch.where(is_retreating, BACK_OFF * retreat_limit, retreat_limit + RECOVERY)

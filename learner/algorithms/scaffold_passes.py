@@ -1,7 +1,11 @@
-"""The two passes over all weights with which `scaffold` takes in a mean.
+"""The two passes over all weights with which `scaffold` applies the mean of a round's messages.
 
-`ScaffoldRound.update` decides on the factors between and after the passes. Here they run in torch,
-for whole messages and any number of peers. `learner.algorithms.joint` has them in kernels.
+The first stores the mean tracker, and the second updates the model, the momentum and the
+correction. Between them, `ScaffoldRound.update` decides whether the mean tracker is usable. Here
+they run in torch, for whole messages; `learner.algorithms.joint` has them for compressed ones.
+
+The symbols are those of `learner.algorithms.scaffold`. In shapes, w counts the exchanged weights,
+and `trained` all weights, including those that are not exchanged.
 """
 
 from __future__ import annotations
@@ -29,21 +33,21 @@ CAP = 2.0
 
 @dataclass(frozen=True, slots=True)
 class Vectors:
-    """What the second pass works on. The last two are [n, trained], and the others [n, w]."""
+    """What the second pass works on."""
 
-    start: Tensor
-    gradient: Tensor
-    correction: Tensor
-    momentum: Tensor
-    capped: Tensor
-    mean_tracker: Tensor
+    start: Tensor  # the weights before the round's steps, [n, w]
+    gradient: Tensor  # d, [n, w]
+    correction: Tensor  # c, [n, w]; is updated
+    momentum: Tensor  # [n, w]; is overwritten
+    capped: Tensor  # the new c after the cap, [n, trained]; is overwritten
+    mean_tracker: Tensor  # Wt, [n, trained]
 
 
 class Passes(Protocol):
-    """Takes in the weighted mean of a round's messages."""
+    """The two passes, for one round's mean."""
 
     tracker_count: int | None
-    """How many of the messages that count have a tracker; None if only their mean is known."""
+    """How many of the messages in the mean have a tracker; None if only their mean is known."""
 
     def scalar(self, field: Field) -> Tensor:
         """Return the mean of a scalar, float32 [n, 1]."""
@@ -52,8 +56,11 @@ class Passes(Protocol):
         """Write the mean tracker Wt to `out`, [n, trained], and return its norm, [n, 1]."""
 
     def update(self, vectors: Vectors, share: Tensor, *, is_capped: bool) -> Gains:
-        """Mix the model, set the momentum to its move, and compute c ← λc + Wt − share · t, with t
-        as it is in the mean."""
+        """Mix the model, set the momentum to its move, and compute c ← λc + Wt − share · t.
+
+        t is this peer's tracker as it has entered the mean, and `share` is the total mixing weight
+        of the peers with a tracker. Returns the comparison of the new c with the old one.
+        """
 
 
 class WholePasses:
@@ -88,7 +95,8 @@ class WholePasses:
                 continue
             vectors.momentum[:, part] = x - vectors.start[:, part]
 
-            # The mixing has added this peer's rounding error back, so its tracker is exact.
+            # The sent tracker was rounded, but the mixing has added that error back. So the exact
+            # t = d + λc is the one in the mean.
             gradient = vectors.gradient[:, part]
             last = vectors.correction[:, part].to(x.dtype)
             correction = KEPT * last

@@ -126,7 +126,7 @@ class GTNSGDm(Algorithm):
         beta = self.settings.optimizer.momentum
         before = self.memory.get("momentum", self.zeros())
         momentum = beta * before + (1 - beta) * self.trainer.gradients()
-        # Store the sent tracker: the sum is preserved even if this round is not mixed.
+        # Store the new tracker now, so that the invariant holds even if this round is not mixed.
         tracker = tracker + momentum - before
         turn = momentum.new_ones(len(momentum), 1)
         self.memory = {"tracker": tracker, "momentum": momentum, "turn": turn}
