@@ -42,7 +42,9 @@ def from_text(text: str, more: Mapping[str, Any] = MappingProxyType({}), *, wher
 
 
 def build(name: str, parameters: dict[str, Any]) -> Attack:
-    """The attack `name`. Raises LearnerError (job) for an unknown name or invalid parameters."""
+    """Build a built-in attack or a user's. Raises LearnerError (job) for a wrong name or
+    parameter.
+    """
     try:
         names.check_attack(name, parameters)
     except ValueError as error:

@@ -26,13 +26,11 @@ OPTIMAL_TRIES = 20
 class Common(abc.ABC):
     """An attack that sends the same message to all victims."""
 
-    varies: ClassVar[bool] = False  # whether the message depends on the attacker's number
+    varies: ClassVar[bool] = False
 
     @abc.abstractmethod
     def __call__(self, honest: Tensor, *, round: int = 0, attacker: int = 0) -> Tensor:
-        """The forged message, float32 [m], from the honest messages, float32 [h, m]. `round` and
-        the number of the `attacker` seed random attacks.
-        """
+        """The forged message, float32 [m], from the honest messages, float32 [h, m]."""
 
     def forge(self, known: Knowledge) -> Tensor:
         """Return the same message for each victim, float32 [v, m]."""
@@ -42,7 +40,8 @@ class Common(abc.ABC):
 
 @dataclass(frozen=True, slots=True)
 class SignFlipping(Common):
-    """−s times the mean of the honest messages (s = 1 in byzfl; Li et al., "RSA", AAAI 2019)."""
+    """−`scale` times the mean of the honest messages (Li et al., "RSA", AAAI 2019). ByzFL always
+    uses 1."""
 
     scale: float = 1.0
 
@@ -64,7 +63,7 @@ class InnerProductManipulation(Common):
 @dataclass(frozen=True, slots=True)
 class ALittleIsEnough(Common):
     """Mean + τ standard deviations in each coordinate, which is hard to detect (Baruch, Baruch &
-    Goldberg, "A little is enough", NeurIPS 2019). The deviation of a single message is 0."""
+    Goldberg, "A little is enough", NeurIPS 2019)."""
 
     tau: float = 1.5
 
@@ -112,9 +111,10 @@ class Inf(Common):
 
 @dataclass(frozen=True, slots=True)
 class LabelFlipping(Common):
-    """Train on flipped labels, y → classes − 1 − y, and send the result unchanged
-    (`live_attacker.training_data`). If it is called with such messages, it returns their mean, as
-    in ByzFL.
+    """The attacker trains on flipped labels (`flip_labels`), and sends its true message.
+
+    So this class forges nothing. As in ByzFL, a call expects messages that were trained on flipped
+    labels, and returns their mean.
     """
 
     def __call__(self, honest: Tensor, *, round: int = 0, attacker: int = 0) -> Tensor:

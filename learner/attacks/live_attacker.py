@@ -4,7 +4,7 @@ Rules kept here:
 - the attacker trains and averages like an honest peer, so that its model stays near theirs; it only
   sends forged messages;
 - it knows its own message, and its neighbours' messages of the previous round. Their messages of
-  the current round arrive only after it has sent its own. It assumes a complete graph;
+  the current round arrive only after it has sent its own;
 - the accomplices' messages are not used as honest messages.
 
 Attackers in the laboratory know more (`learner.lab.liars`).
@@ -46,22 +46,20 @@ class Attacker:
 
     def forge(self, message: Tensor, peers: tuple[str, ...], round: int) -> Tensor:
         """Return the messages to send to `peers`, float32 [k, m], in place of this peer's true
-        `message`, float32 [1, m]. If a peer's message is not known yet, this peer's own message
-        stands in for it.
+        `message`, float32 [1, m]. Accomplices get the true one. It also stands in for a victim's
+        message that is not known yet.
         """
         if isinstance(self._attack, LabelFlipping) or not peers:
             return message.expand(len(peers), -1)
         current = {peer: self._observed.get(peer, message[0]) for peer in peers}
         victims = [peer for peer in peers if peer not in self._accomplices]
-        # The honest messages are those of the victims, of the last round's other neighbours, and
-        # last this peer's own. So the victims are the first rows.
+        # The rows of `honest` are the victims, the last round's other neighbours, and this peer.
         rest = [m for peer, m in self._observed.items() if peer not in current]
         honest = torch.stack([*(current[peer] for peer in victims), *rest, message[0]])
         count = len(honest)
         attackers = 1 + len(self._accomplices)
-        # Assume that each victim gives the same weight to all honest peers and all attackers.
-        # `weights`, [victims, count], has the weights of the honest messages. The last one gets 0,
-        # because the attacker's own honest message is never sent.
+        # Assume a complete graph, in which a victim gives every peer the same weight. The last
+        # honest message gets 0, because it is this attacker's true one, which no victim receives.
         weight = 1.0 / (count - 1 + attackers)
         weights = torch.full((len(victims), count), weight)
         weights[:, -1] = 0.0

@@ -19,7 +19,7 @@ class OutsideAttack:
     - a class with the method `forge` of `Attack`;
     - a class whose objects are called with the honest messages, and return one message for all
       victims, as in ByzFL;
-    - a function that does the same."""
+    - a function that is called like such an object."""
 
     varies: ClassVar[bool] = True  # the user's attack may depend on the attacker's number
 

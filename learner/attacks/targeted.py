@@ -27,9 +27,6 @@ class Dissensus:
     epsilon: float = 1.5
 
     def forge(self, known: Knowledge) -> Tensor:
-        """Forge the message that cancels, or reverses, the pull of each victim's honest
-        neighbours.
-        """
         own = known.honest[list(known.victims)]
         pull = known.weights @ known.honest - known.weights.sum(1, keepdim=True) * own
         return own - self.epsilon * pull / known.attacker_weight[:, None]
@@ -37,26 +34,24 @@ class Dissensus:
 
 @dataclass(frozen=True, slots=True)
 class Spectral:
-    """x_i + s f_i Σ_k f_k x_k, where f is the Fiedler vector of the honest peers' weighted graph:
-    it amplifies the component of the disagreement that gossip averages out most slowly (Gaucher,
-    Dieuleveut & Hendrikx, "Unified breakdown analysis for Byzantine robust gossip", ICML 2025,
-    whose code searches the best s for the given rule).
+    """Amplifies the disagreement that gossip averages out most slowly (Gaucher, Dieuleveut &
+    Hendrikx, "Unified breakdown analysis for Byzantine robust gossip", ICML 2025).
 
-    Here s is chosen such that the message is as far from the victim as `scale` times the median of
-    its honest neighbours, so that rules based on distances do not detect it.
+    The signs of the Fiedler vector f split the honest peers into two loosely connected halves.
+    Their models differ in the direction Σ_k f_k x_k. Victim i gets its own model, moved in that
+    direction away from the other half.
+
+    The move's length is `scale` times the victim's median distance to its honest neighbours, so
+    that rules based on distances do not detect it. The authors search for the best length instead.
     """
 
     varies: ClassVar[bool] = False
     scale: float = 1.0
 
     def forge(self, known: Knowledge) -> Tensor:
-        """Forge the message that pushes each victim along the slowest mode of disagreement."""
         victims = list(known.victims)
         own = known.honest[victims]
         fiedler = _fiedler(known)
-        # The Fiedler vector splits the honest peers by its sign into two loosely connected halves.
-        # `mode`, [m], is the direction in which their models differ, and `away` is each victim's
-        # side.
         mode = fiedler @ known.honest
         away = torch.where(fiedler[victims] < 0, -1.0, 1.0)[:, None]
         return own + self.scale * _typical_distances(known)[:, None] * away * _unit(mode)
@@ -71,7 +66,6 @@ class Equivocation:
     tau: float = 1.5
 
     def forge(self, known: Knowledge) -> Tensor:
-        """Forge the high message for every second victim, and the low message for the others."""
         count = len(known.victims)
         sides = torch.where(torch.arange(count) % 2 == 0, 1.0, -1.0)[:, None]
         return known.honest.mean(0) + self.tau * sides * deviation(known.honest)
