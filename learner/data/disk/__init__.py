@@ -9,6 +9,5 @@ Terms, beside those of `learner.data`:
   folder, or in two *split folders*, such as train/ and test/.
 - A file's *ending* is its extension.
 
-The versions of the preparation are AS_STORED (1), AS_SEEN (2), BY_RECORD (3), WHOLE (4) and later
-ones. A job that names none has UNNAMED, which is 2 (`gossipd.inputs.preparation`).
+`learner.data` lists the versions of the preparation, such as BY_RECORD (3).
 """

@@ -21,8 +21,8 @@ ZIP_HEADER = struct.Struct("<26xHH")
 
 
 def read(path: Path) -> dict[str, Any]:
-    """Return the arrays by name. A large `x` or `x_test` is a `Mapped` reader. Raises LearnerError
-    (data).
+    """Return the arrays by name. A large, uncompressed `x` or `x_test` is a `Mapped` reader. Raises
+    LearnerError (data).
     """
     headers = array_headers.checked(path)
     # Opened here, because numpy does not close a file that is not an archive.
@@ -35,9 +35,7 @@ def read(path: Path) -> dict[str, Any]:
 
 
 def _mapped(path: Path, header: array_headers.Header | None) -> Mapped | None:
-    """Return a memory-mapped reader if the array is an uncompressed `x` or `x_test` that is too
-    large for the memory. Otherwise return None.
-    """
+    """Return a memory-mapped reader, or None if the array has to be read into memory."""
     if header is None or not header.may_stay_on_disk or fits_in_memory(header.shape):
         return None
     with path.open("rb") as file:

@@ -27,8 +27,8 @@ from learner.data.disk.zip_files import open_zip
 from learner.errors import LearnerError
 
 # The arrays of any file may take ARRAY_BYTES of memory. Those of a larger file may take
-# ARRAY_EXPANSION times its size. These limits are higher than for other formats, because each byte
-# becomes a float32, and masks compress well.
+# ARRAY_EXPANSION times its size. These limits are higher than for other formats, because a byte of
+# a pixel becomes a float32, and arrays of mostly zeros, such as masks, compress very well.
 ARRAY_BYTES = 1 << 30
 ARRAY_EXPANSION = 500
 FLOAT_BYTES = 4
@@ -53,7 +53,6 @@ class Header:
 
     @property
     def may_stay_on_disk(self) -> bool:
-        """Whether it can be mapped into memory."""
         is_stored = self.entry.compress_type == zipfile.ZIP_STORED
         return is_stored and self.entry.filename in MAY_STAY_ON_DISK and not self.dtype.hasobject
 
@@ -119,6 +118,7 @@ def _header(archive: zipfile.ZipFile, entry: zipfile.ZipInfo, archive_bytes: int
         raise ValueError(f"{entry.filename} is compressed in another way than numpy's")
     with archive.open(entry) as file:
         start = io.BytesIO(file.read(HEADER_BYTES))
+    # The inputs must be arrays: for them, `read_magic` raises the error.
     if not start.getvalue().startswith(npy.MAGIC_PREFIX) and entry.filename not in MAY_STAY_ON_DISK:
         return None
     version = npy.read_magic(start)

@@ -7,7 +7,6 @@ Rules kept here:
   get one; uint8 values are pixels and are scaled to [0, 1];
 - from version 2 of the preparation on, images of integers up to 255 count as pixels in any dtype,
   and images with the channels last are transposed;
-- the job's task checks and converts the targets (`gossipd.tasks`);
 - unusable values (NaN, labels that are not class numbers, wrong shapes) are refused with the
   reason.
 """
@@ -60,8 +59,9 @@ def refuse_deciding_image(values: Any, source: str) -> None:
         is_not_pixels |= (x != x.round()).any(1)
     not_pixels = is_not_pixels.nonzero()
     bright = (~is_not_pixels & (highest > MAX_CODE)).nonzero()
-    # `have_pixels` is true if some image is bright, and no image is in `not_pixels`. So one image
-    # decides if it is the only one in `not_pixels`, or, without any such, the only bright one.
+    # `have_pixels` is true if some image is bright, and none is in `not_pixels`. Removing the only
+    # image in `not_pixels` makes it true. If there is none, removing the only bright image makes it
+    # false.
     deciding = not_pixels if len(not_pixels) else bright
     if len(bright) and len(deciding) == 1:
         raise LearnerError(
@@ -85,8 +85,8 @@ def has_channels_last(values: Any) -> bool:
 def inputs(
     values: Any, source: str, *, have_pixels: bool = False, preparation: int = UNNAMED
 ) -> Tensor:
-    """Convert inputs to float32 [n, …], n ≥ 1. If `have_pixels` is true, 255 is white, and values
-    are scaled to [0, 1]. Raises LearnerError (data).
+    """Convert inputs to float32 [n, …], n ≥ 1. `have_pixels` is the result of the function of that
+    name for the whole data set. Raises LearnerError (data).
     """
     x = _tensor(values, source, "x")
     if x.ndim not in (2, 3, 4) or not x.numel():

@@ -46,11 +46,10 @@ class Survey:
 
     # The brightness of each picture as the model sees it, from 0 to 1.
     means: list[float] = field(default_factory=list)
-    # The highest value of each grey picture with more than 8 bits.
+    # For each grey picture with more than 8 bits: its highest value, its white, and the fraction of
+    # its pixels above white.
     tops: list[float] = field(default_factory=list)
-    # For the same pictures: the value that counts as white.
     whites: list[float] = field(default_factory=list)
-    # For the same pictures: the fraction of pixels above white.
     clipped: list[float] = field(default_factory=list)
     # The highest value of each picture in 16-bit colour, from 0 to 1.
     colour_tops: list[float] = field(default_factory=list)
@@ -62,8 +61,8 @@ class Survey:
 
     @property
     def better_white(self) -> float:
-        """A value for `data.image_white` that suits these pictures, or 0 if the current value is
-        fine.
+        """A better value for `data.image_white` if the pictures are too dark or too much of them is
+        above white; else 0.
         """
         top = max(self.tops, default=0.0)
         if top <= 0:
@@ -143,9 +142,8 @@ def difference(pictures: Survey, usual: Sequence[float]) -> Message:
 
 
 def is_enforced(data: Data, own: OwnTable) -> bool:
-    """Whether a `difference` stops the peer from training. It does not for jobs with an older
-    version of the preparation, or if the owner has confirmed the brightness with a factor of 1 in
-    the settings `own`.
+    """Whether a `difference` stops the peer from training. An owner confirms that the pictures are
+    right by setting the factor BRIGHTNESS to 1.
     """
     return data.preparation >= WHOLE and own.factors.get(BRIGHTNESS) != 1
 

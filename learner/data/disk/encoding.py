@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class CellEncoding(Protocol):
-    """Turns the texts or picture paths in a table's cells into inputs of the model."""
+    """An encoding of a table's cells, which are texts or the paths of pictures."""
 
     @property
     def width(self) -> int:
@@ -30,7 +30,7 @@ class CellEncoding(Protocol):
 
 
 class Encoding(CellEncoding, Protocol):
-    """Turns pictures or texts into inputs of the model. All methods raise LearnerError."""
+    """An encoding that also takes the files of pictures. All methods raise LearnerError."""
 
     @property
     def notes(self) -> Sequence[Message | str]:

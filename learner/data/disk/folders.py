@@ -64,8 +64,8 @@ class Files:
         return [PurePath(*path.parts[len(self.folder.parts) + 1 :]) for path in self.paths]
 
     def by_class(self) -> list[list[PurePath]]:
-        """Return the relative paths for each class, without files whose DICOM header names the
-        patient. The caller searches these paths for patients' ids.
+        """Return, for each class, the relative paths in which to search for patients' ids. Files
+        whose DICOM header already names the patient are left out.
         """
         by_name: dict[str, list[PurePath]] = {}
         # `telling` replaces ids that tell no patients apart, such as "anonymous", by ''.
@@ -78,11 +78,11 @@ class Files:
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """The files that were found in a folder."""
+    """The files that were found in a folder, before any image is decoded."""
 
     split_folders: tuple[Path, ...]  # the folder for training, and perhaps a second one for testing
     images: tuple[dict[str, list[Path]], ...]  # for each of these: the images by class name
-    ids: Mapping[Path, Ids]  # the ids in the headers of DICOM files
+    ids: Mapping[Path, Ids]  # as in `Files`
     left_out: LeftOut  # the files that are not used, with the reasons
 
     def __iter__(self) -> Iterator[tuple[bool, str, list[Path]]]:
@@ -113,9 +113,7 @@ class Contents:
 
 @dataclass(frozen=True, slots=True)
 class Folder:
-    """The images and labels that were read. Without test images, the caller holds out some
-    images.
-    """
+    """The images and labels that were read."""
 
     names: tuple[str, ...]  # the class names
     x: Inputs
@@ -153,7 +151,7 @@ class Look:
         return pictures.seen(file, white=self.white, window=self.window, side=side)
 
     def each_seen(self, files: Sequence[Path], needed: int = 0) -> Iterator[Image | PictureDamaged]:
-        """The same for several files, with as many threads as PyTorch has."""
+        """Like `seen`, in as many threads as PyTorch has. A damaged file yields its error."""
         import torch
 
         side = pictures.least_side(self.preparation, needed)
@@ -175,12 +173,10 @@ class ImageFiles:
         self.shape: tuple[int, ...] = (len(files), channels, look.size, look.size)
 
     def read(self, chosen: Tensor, epoch: Epoch) -> Tensor:
-        """Decode the images with these indices to float32 [b, channels, size, size], from 0 to 1.
-        `epoch` is for readers with random transforms, and is not used here.
-        """
+        """Decode the chosen images to float32 [b, channels, size, size], from 0 to 1."""
         import torch
 
-        # With numpy, because torch would start threads for each thread that reads.
+        # Convert with numpy, because torch would start a pool of threads in each reading thread.
         return torch.from_numpy(self.pixels(chosen.tolist()).astype(numpy.float32) / 255)
 
     def pixels(self, chosen: Iterable[int]) -> Pixels:
@@ -310,7 +306,7 @@ def training_files(path: Path) -> Files:
 
 
 def _split_folders(path: Path, preparation: int) -> tuple[Path, Path | None]:
-    """The folder with the classes for training, and that with the held-out ones if there is one."""
+    """Return the folders for training and for testing, or (path, None) if there is no such pair."""
     if preparation == AS_STORED:
         is_split = (path / "train").is_dir() and (path / "test").is_dir()
         return (path / "train", path / "test") if is_split else (path, None)

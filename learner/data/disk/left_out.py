@@ -100,7 +100,7 @@ class LeftOut:
     def add(
         self, path: Path, reason: Message, *, what: str = FILE, verdict: str = NOT_USED
     ) -> None:
-        """Count a file, a folder or a symbolic link."""
+        """Count a path. `what` is FILE, FOLDER or LINK, and `verdict` is NOT_USED or IN_PART."""
         key = what, verdict, reason
         self._counts[key] += 1
         if self._counts[key] <= NAMED:
@@ -121,9 +121,7 @@ class LeftOut:
         return lines
 
     def reasons(self, folder: Path) -> Iterator[tuple[str, str, Message, int]]:
-        """Yield for each reason: FILE, FOLDER or LINK; NOT_USED or IN_PART; the reason with example
-        paths; and the count.
-        """
+        """Yield (what, verdict, the reason with example paths, count), the most frequent first."""
         for key, count in self._counts.most_common():
             what, verdict, reason = key
             yield what, verdict, suffixed(reason, f" ({self._names(key, folder)})"), count

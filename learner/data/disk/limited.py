@@ -68,11 +68,11 @@ def answer_of(module: str, file: Path | bytes, allowed_bytes: int, *arguments: s
 
 
 def serve(read: Callable[..., Any]) -> int:
-    """Write what `read(file, allowed_bytes, *arguments)` returns to standard output, or one line to
-    standard error. Returns the exit code."""
+    """In the child: limit the memory, and answer with `read(file, allowed_bytes, *arguments)`. If
+    that raises Refused, its message goes to standard error as JSON. Returns the exit code."""
     allowed, *arguments = sys.argv[1:]
     file: IO[bytes] = sys.stdin.buffer
-    # Test for a regular file, because Windows reports pipes as seekable.
+    # Readers need to seek, so copy a pipe into memory. `seekable()` is true for pipes on Windows.
     if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
         file = io.BytesIO(file.read())
     machine.limit_own_memory(int(allowed), exit_code=NO_MEMORY)

@@ -3,9 +3,9 @@
 NO_MESSAGE is false in a condition, and means that there is no reason to leave a file out.
 
 Rules kept here:
-- which files are used depends on the version of the preparation, because it decides which files are
-  held out, and that must not change for an existing job. Versions 1 and 2 select by the ending, and
-  follow no symbolic link to a folder. The unused files are counted for them too;
+- each version of the preparation keeps its own list of files, because another list would change
+  which records an existing job holds out. Versions 1 and 2 select by the ending, and follow no
+  symbolic link to a folder;
 - version 3 follows symbolic links, but never to a folder that contains the data or the link. A
   picture that several links lead to is used once, at its real path if that is among them;
 - only headers are read. A damaged picture stays in the list, so that the error names it when it is
@@ -42,7 +42,6 @@ class Listing:
     """The result of `listed`."""
 
     pictures: list[list[Path]]  # the sorted pictures of each requested folder
-    # The ids in the headers of DICOM files.
     ids: dict[Path, dicom.Ids] = field(default_factory=dict)
     left_out: LeftOut = field(default_factory=LeftOut)
 
@@ -53,7 +52,7 @@ class _Entry:
 
     path: Path
     real: str  # the path with all symbolic links resolved
-    folder_index: int | None  # of the requested folder that it is in; None if it is in none
+    folder_index: int | None  # of the class folder that it is in; None if it is in none
     what: str = FILE  # FILE, FOLDER or LINK
     is_hidden: bool = False
     problem: Message = NO_MESSAGE  # if set, why it was not entered or read
@@ -69,11 +68,11 @@ def listed(
 ) -> Listing:
     """List the pictures in each of `folders`, which are `root` itself or are below it.
 
-    `white` is 0 for the format's default. `advice` says what to do about pictures that only a newer
-    version of the preparation reads.
+    The `folders` are the class folders. `white` is 0 for the format's default. `advice` says what
+    to do about pictures that only a newer version of the preparation reads.
     """
-    # Versions 1 and 2 choose their pictures here, by the ending alone. For them, the walk below
-    # only counts the other files. From version 3 on, the walk chooses the pictures.
+    # Versions 1 and 2 choose their pictures here, and the walk below only counts the other files.
+    # From version 3 on, the walk chooses the pictures.
     is_old = preparation < BY_RECORD
     listing = Listing([_by_ending(folder, preparation) if is_old else [] for folder in folders])
     chosen_by_ending = {file for files in listing.pictures for file in files}
@@ -90,8 +89,7 @@ def listed(
         elif entry.problem:
             listing.left_out.add(file, entry.problem, what=entry.what)
         elif entry.folder_index is None or entry.is_hidden:
-            # Decide after the walk, because a symbolic link in a class folder may lead to this
-            # file.
+            # Decide after the walk: a symbolic link in a class folder may lead to this file.
             outside_or_hidden.append(entry)
         elif is_old:
             listing.left_out.add(file, _why_unused_by_old_version(file, advice))
@@ -100,10 +98,9 @@ def listed(
         else:
             used_real_paths.add(entry.real)
             listing.pictures[entry.folder_index].append(file)
-    # The folders that directly contain class folders.
     parents = {folder.parent for folder in folders} | {root}
     for entry in outside_or_hidden:
-        if entry.real not in used_real_paths:  # otherwise it is used through a symbolic link
+        if entry.real not in used_real_paths:
             listing.left_out.add(entry.path, _why_outside_or_hidden(entry, parents))
     for files in listing.pictures:
         # Compare the paths' components as strings, because Windows' paths ignore case.
@@ -140,8 +137,7 @@ def _by_ending(folder: Path, preparation: int) -> list[Path]:
 
 def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message:
     """Return why a file is not used, or NO_MESSAGE. Adds the ids of a DICOM file to `ids`."""
-    # A file is a picture if it has a picture's ending. A file with an unknown ending is a picture
-    # if its first bytes show a picture format (`form`).
+    # A file with an unknown ending is a picture if its first bytes show a picture format.
     has_picture_ending = file.suffix.lower() in formats.SUFFIXES
     try:
         form = formats.format_of(file)
@@ -158,7 +154,6 @@ def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message
     except PictureRefused as refusal:
         return Message.of(refusal)
     except (PictureDamaged, OSError):
-        # A damaged picture stays in the list; the error comes when it is read.
         pass
     return NO_MESSAGE
 
@@ -197,12 +192,11 @@ def _why_unused_by_old_version(file: Path, advice: str) -> Message:
 
 
 def _why_outside_or_hidden(entry: _Entry, parents: set[Path]) -> Message:
-    """Return why a file outside the class folders, or a hidden file, is not used."""
+    """`parents` are the folders that directly contain class folders."""
     if entry.is_hidden:
         return reasons.HIDDEN
     if not is_picture(entry.path):
         return reasons.by_suffix(entry.path)
-    # The picture lies next to the class folders, or else somewhere outside the split folders.
     return reasons.BESIDE_CLASSES if entry.path.parent in parents else reasons.BESIDE_SPLIT_FOLDERS
 
 
@@ -213,18 +207,16 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     found at its real path before it is found through a link.
     """
     folder_indices = {folder: folder_index for folder_index, folder in enumerate(folders)}
-    # Outside the requested folders, a symbolic link to a folder is followed only if it is one of
-    # these.
+    # Outside the class folders, a link to a folder is followed only if it is a class folder or a
+    # split folder itself.
     needed = {*folders, *(folder.parent for folder in folders)}
     top = os.path.realpath(root)
     waiting = [_Entry(root, top, folder_indices.get(root), FOLDER)]
     links: deque[_Entry] = deque()
-    # For each real path: the index of the folder in which it was first found.
+    # For each real path: the index of the class folder in which it was first found.
     known: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
-        # Use each file or folder once. A second path to it is reported as a duplicate, either
-        # within one class or across two classes.
         if entry.folder_index is not None and not entry.is_hidden and not entry.problem:
             if (first := known.get(entry.real)) is not None:
                 duplicate_reason = (
@@ -238,7 +230,6 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
         if entry.what == FILE or entry.problem:
             yield entry
             continue
-        # The entry is a folder. List it, or report why that is not possible.
         try:
             with os.scandir(entry.path) as inside:
                 children = [
@@ -249,8 +240,6 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
             why = _why_unlistable(entry, error)
             yield _Entry(entry.path, entry.real, entry.folder_index, FOLDER, problem=why)
             continue
-        # Queue the folder's symbolic links for later, except hidden links and links to unneeded
-        # folders.
         for child in children:
             if child.what != LINK:
                 continue
@@ -271,16 +260,13 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
 
 
 def _why_unlistable(folder: _Entry, error: OSError) -> Message:
-    """Return the reason to report for a folder that cannot be listed."""
     if folder.is_hidden:  # it would not be used anyway
         return reasons.HIDDEN
     return reasons.FORBIDDEN if isinstance(error, PermissionError) else Message(str(error.strerror))
 
 
 def _child(parent: _Entry, dir_entry: os.DirEntry[str], folder_indices: dict[Path, int]) -> _Entry:
-    """Make the entry for one name in the folder `parent`. The entry inherits the parent's
-    `folder_index` unless it is a requested folder itself, and it is hidden if the parent is.
-    """
+    """Make the entry for one name in the folder `parent`. A link is not resolved yet."""
     path = parent.path / dir_entry.name
     name = dir_entry.name.lower()
     what = LINK if _is_link(dir_entry) else FOLDER if dir_entry.is_dir() else FILE
@@ -288,7 +274,6 @@ def _child(parent: _Entry, dir_entry: os.DirEntry[str], folder_indices: dict[Pat
         parent.folder_index if what == FILE else folder_indices.get(path, parent.folder_index)
     )
     is_hidden = parent.is_hidden or name[0] == "." or name in (*SYSTEM_FOLDERS, *SYSTEM_FILES)
-    # Pipes, sockets and devices are not regular files.
     problem = reasons.NO_FILE if what == FILE and not dir_entry.is_file() else NO_MESSAGE
     return _Entry(
         path, os.path.join(parent.real, dir_entry.name), folder_index, what, is_hidden, problem
@@ -320,7 +305,6 @@ def _followed(link: _Entry, top: str) -> _Entry:
 
 
 def _why_missing(real: str) -> Message:
-    """Say why a symbolic link's target cannot be seen: access is forbidden, or it is gone."""
     try:
         os.stat(real)
     except PermissionError:

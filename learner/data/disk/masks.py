@@ -55,6 +55,8 @@ def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) 
     has_images_and_masks_folders = any(map(ORIGINALS.fullmatch, folders)) and NAME.fullmatch(
         suspected[0].parent.name
     )
+    # If the other pictures are flat too, as drawings are, flatness proves nothing. Then the folders
+    # must be named like images/ and masks/.
     if not are_flat(suspected) or (are_flat(others) and not has_images_and_masks_folders):
         return NO_MESSAGE
     finding = suffixed(MASKS.prefixed(f"{len(suspected):,} of the pictures seem to be "), ".")
@@ -69,7 +71,7 @@ def in_folder(root: Path, files: Sequence[Path], classes: Collection[str] = ()) 
 
 
 def are_flat(files: Sequence[Path]) -> bool:
-    """Whether most of these pictures look like masks."""
+    """Whether most pictures in a small sample are flat."""
     some = files[:: len(files) // SAMPLED + 1]
     flat = 0
     for file in some:

@@ -28,7 +28,7 @@ PATTERNS = (
 TRIED = 5000  # a pattern is first tried on this many pictures, as a folder may have millions
 MIN_IDS = 10  # fewer different ids probably name sources or kinds of pictures, not patients
 MOSTLY = 0.9  # this fraction of the pictures must have an id
-REPEATED = 0.9  # the number of ids may be at most this fraction of the number of pictures
+REPEATED = 0.9  # ids repeat if their number is at most this fraction of the number of pictures
 # What anonymising programs write for every patient.
 NO_ID = re.compile(
     r"[\W_0x]*|anon(ym(ous|i[sz]ed)?)?|unknown|none|null|n/?a|removed|de-?identified|patient ?id",
@@ -56,8 +56,8 @@ class Proposal:
 def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
     """Guess a pattern for `data.groups` from the paths, or return None.
 
-    `classes` has for each class the paths below its folder. Ids must repeat within a class, because
-    each class may number its files from 1. An id in a file's name must have a digit.
+    `classes` has for each class the paths below its folder. Ids must repeat within a class. A
+    repeat across classes proves nothing, because each class may number its files from 1.
     """
     sample = [paths[: TRIED // len(classes) + 2] for paths in classes]
     for pattern in PATTERNS:
@@ -65,7 +65,6 @@ def proposal(classes: Sequence[Sequence[PurePath]]) -> Proposal | None:
         ids = [group_id for _, group_id in _ids(sample, pattern)]
         if len(ids) < MOSTLY * sum(map(len, sample)) or len(set(ids)) == len(ids):
             continue
-        # The full test on all pictures, with (class, id) for each picture that has an id.
         labelled_ids = _ids(classes, pattern)
         count = len({group_id for _, group_id in labelled_ids})
         is_repeated = len(set(labelled_ids)) <= REPEATED * len(labelled_ids)
@@ -97,14 +96,12 @@ def groups_of(
     the patterns are preferred.
     """
     pattern_ids = ids_in(paths, patterns) if patterns else [""] * len(paths)
-    # Each of the three lists has one id for each picture, or ''. DICOM calls an examination a
-    # "study".
+    # DICOM calls an examination a "study".
     patients = telling([header.patient if header else "" for header in headers])
     examinations = telling([header.study if header else "" for header in headers])
     is_repeated = len(set(patients) - {""}) < sum(map(bool, patients))
     first, second = (patients, pattern_ids) if is_repeated else (pattern_ids, patients)
     ids = [a or b or c for a, b, c in zip(first, second, examinations, strict=True)]
-    # Warn about the DICOM files for which no patient is known.
     unknown = sum(
         header is not None and not (patient or pattern_id)
         for header, patient, pattern_id in zip(headers, patients, pattern_ids, strict=True)
@@ -118,7 +115,6 @@ def groups_of(
             " for each"
         )
         notes.append(Message(f"{text}, or set data.groups", page=text))
-    # Warn about the other pictures that the patterns do not match.
     unmatched = sum(
         not group_id and header is None for group_id, header in zip(ids, headers, strict=True)
     )
@@ -138,8 +134,8 @@ def groups_of(
 
 
 def telling(ids: Sequence[str]) -> list[str]:
-    """Replace placeholders such as "anonymous" by ''. If fewer than two different ids remain, they
-    distinguish no patients, and all become ''."""
+    """Keep the ids that tell patients apart. Placeholders such as "anonymous" become ''. If fewer
+    than two different ids remain, all do."""
     cleaned = ["" if NO_ID.fullmatch(text.strip()) else text.strip() for text in ids]
     return cleaned if len(set(cleaned) - {""}) > 1 else [""] * len(cleaned)
 

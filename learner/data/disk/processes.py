@@ -54,8 +54,8 @@ class InProcesses:
         shape: tuple[int, ...],
         preparation: int = UNNAMED,
     ) -> None:
-        """`reference` and `options` name the factory and its arguments. `number` selects one of the
-        Datasets that the factory returns; it is 0 if there is only one.
+        """`reference` names the factory, and `options` are its arguments. `number` is the index of
+        the Dataset, if the factory returns several.
         """
         self.shape = shape
         self._reference = reference
@@ -139,7 +139,8 @@ def _adapt_data_loaders() -> None:
     The owner's code may use a DataLoader, which would fail otherwise.
     """
     with suppress(OSError):
-        # "fork" starts no further process to track the lock, but Windows lacks it.
+        # Try to make a lock, which is a semaphore. "spawn" would also start a process to track it,
+        # so it is used only where there is no "fork".
         get_context("fork" if "fork" in get_all_start_methods() else "spawn").Lock()
         return
     begin = DataLoader.__iter__

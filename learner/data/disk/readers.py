@@ -3,8 +3,7 @@
 Rules kept here:
 - data sets of up to IN_MEMORY_BYTES are tensors, which is faster; larger data sets have a reader;
 - what a reader returns depends only on the samples and the epoch, so that training is deterministic
-  and can continue from a checkpoint. With differential privacy, secret random numbers replace the
-  epoch (`Epoch`).
+  and can continue from a checkpoint.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ SAMPLED = 100  # the number of images from which a mapped array's pixel range is
 
 Epoch = int | Sequence[int]
 """What decides the random changes of samples: the epoch's number, from 1 (0 is for evaluation), or
-a secret number for each sample that is read."""
+with differential privacy a secret number for each sample that is read."""
 
 
 class Reader(Protocol):
@@ -52,9 +51,9 @@ Inputs = Tensor | Reader
 def sample_seeds(seed: int, purpose: str, chosen: Tensor, epoch: Epoch) -> list[int]:
     """Return the seed for the random augmentation of each chosen sample.
 
-    If `epoch` has secrets, each seed depends only on its sample's secret. If it depended on the
-    job's seed and the sample's index, adding one record would change all later records in a way
-    that others can compute, and the privacy guarantee would not hold.
+    If `epoch` has secrets, a seed must not depend on the sample's index. One added record shifts
+    the indices of all later ones, and would change their augmentation in a way that others can
+    compute. The privacy guarantee allows one record no such influence.
     """
     if not isinstance(epoch, int):
         return [seeds.integer(secret, seeds.SHARED, purpose) for secret in epoch]
@@ -96,7 +95,7 @@ class Mapped:
         self._array = array
         self._source = source
         self._preparation = preparation
-        # Decided once, by images from everywhere in the file.
+        # All batches must be scaled alike, so decide once, by images from all over the file.
         some = array[:: max(1, len(array) // SAMPLED)]
         self.have_pixels = arrays.have_pixels(some[:SAMPLED], source)
         self.has_channels_last = arrays.has_channels_last(array)
@@ -144,8 +143,8 @@ class FromDataset:
         return arrays.inputs(stored, self._source, preparation=self._preparation)
 
     def read_unchanged(self, chosen: Tensor) -> Tensor:
-        """Return the samples as stored, with the same random seed for each. So a sample gives the
-        same values at any position and in every job, and can be hashed.
+        """Return the samples without the preparation, for hashing. The Dataset's random transforms
+        always get the seed 0, so a sample has the same values at any position and in every job.
         """
         return torch.stack([self._x(index, 0) for index in chosen.tolist()]).float()
 
@@ -189,9 +188,6 @@ class FromDataset:
 
 @contextmanager
 def _seeded(seed: int) -> Iterator[None]:
-    """Seed the global generators of torch, numpy and Python for a block, and restore them
-    afterwards.
-    """
     of_python = random.getstate()
     of_numpy = numpy.random.get_state()
     with torch.random.fork_rng(devices=[]):
