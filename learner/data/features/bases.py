@@ -42,6 +42,7 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
     if model.tunes_base:
         shared_encoder = encoder_of(base, setting.bases_dir)
         return Prepared(shared_encoder.prepared_by(data.preparation), setting.report)
+    # The cache is beside the folder of bases: a daemon's folder, or else the current user's.
     is_peer_folder = bool(setting.bases_dir) and os.path.isdir(setting.bases_dir)
     bases_dir = Path(setting.bases_dir) if is_peer_folder else storage.user_bases_dir()
     folder = feature_folders.folder_for(
@@ -56,7 +57,6 @@ def encoding_of(job: Job, source: str, setting: Setting) -> Encoding:
         return encoder.prepared_by(data.preparation)
 
     path = os.path.abspath(os.path.expanduser(source.partition(":")[2]))
-    # This text identifies the data source in the cache.
     source_key = json.dumps(
         [path, data.image_white, base_columns(data.columns), *data.image_window]
     )

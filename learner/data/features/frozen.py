@@ -5,8 +5,7 @@ pixel hash, as bytes.
 
 Rules kept here:
 - the base is loaded only if a record is new, and is freed afterwards;
-- a picture's key is the SHA-256 of its file. The file is read again only if its path, size or times
-  have changed;
+- a picture's file is read again only if its stamp has changed;
 - each of PyTorch's threads decodes one picture at a time.
 """
 
@@ -87,13 +86,12 @@ class Frozen:
         singly: bool = False,
         is_whole: bool = False,
     ) -> None:
-        """`folder` holds the cache. `source` is a text that is the same whenever the same records
-        are read. `load` loads the base, and `report` is called with the progress.
+        """`folder` holds the cache. `source` is any text that identifies the data source there.
 
         If `singly` is true, each text is encoded by itself. In a batch, the longest text decides
         the padding of all texts, and that changes the features of some bases, such as ConvBERT.
-        `is_whole` is true if the job's version of the preparation lets the encoder read whole
-        records.
+        `is_whole` is true from version WHOLE of the preparation on, where the base reads all of a
+        picture or of a long text.
         """
         self._singly = singly
         self._key_prefix = SINGLY if singly else b""
@@ -102,7 +100,6 @@ class Frozen:
         self._base = base
         self._load = load
         self._folder = folder
-        # Identifies this data source in the cache, which several sources may share.
         self._source = _digest(self._key_prefix + source.encode(errors="replace"))[:8]
         self._report = report
         self.width = base.width
@@ -125,7 +122,6 @@ class Frozen:
             return self._key_prefix + reduced + _key(files[index], look)
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
-            """Encode a batch of pictures, and return the value to cache for each intact one."""
             pixel_hashes: dict[int, bytes] = {}
 
             def readable() -> Iterator[Any]:
@@ -169,7 +165,6 @@ class Frozen:
                 yield [index for index, _ in batch]
 
         def values(encoder: Encoder, batch: list[int]) -> dict[int, bytes]:
-            """Encode a batch of texts, and return the value to cache for each."""
             cuts.append(encoder.cut(texts[index] for index in batch))
             encoder_batches = [[index] for index in batch] if self._singly else [batch]
             features = [
@@ -178,7 +173,6 @@ class Frozen:
             rows = self._checked(torch.cat(features))
             return {i: row + bytes(PIXEL_HASH_BYTES) for i, row in zip(batch, rows, strict=True)}
 
-        # A longer text takes longer.
         costs = numpy.fromiter((len(text) + 16 for text in texts), numpy.int64, len(texts))
         rows, _ = self._rows(Kind(len(texts), key, key, batches, values), costs)
         if count := sum(cut.texts for cut in cuts):
@@ -197,7 +191,6 @@ class Frozen:
             feature_folders.keep(self._folder)
         rows = Rows(kind.count, self.width, self._folder)
         pixel_hashes = numpy.zeros(kind.count, numpy.uint64)
-        # The base is loaded at the first call, if any, and is freed when this method returns.
         load = functools.cache(self._load)
         costs = numpy.ones(kind.count, numpy.int64) if costs is None else costs
 
@@ -248,8 +241,7 @@ class Frozen:
                 new.append(index)
             else:
                 put(index, value)
-        # Second pass: the other records, in batches. The remaining seconds are estimated from the
-        # seconds per unit of cost so far.
+        # Second pass: the other records, in batches. The costs serve to estimate the seconds left.
         done = kind.count - len(new)
         cost_left = int(costs[new].sum())
         cost_done = 0
@@ -268,7 +260,6 @@ class Frozen:
                 else:
                     put(index, value)
                     store.use(stamp, key)
-            # Only these records need the base.
             if to_encode:
                 load_began = time.monotonic()
                 encoder = load()
@@ -377,8 +368,8 @@ def with_pixel_hashes(
         if isinstance(picture, PictureDamaged):
             yield picture
             continue
-        # The hash must not depend on the base. If this base needs larger pictures than the default,
-        # and the default decoding might shrink this picture, decode it again in the default way.
+        # The hash must not depend on the base, so it is always taken at `default_side`. If the base
+        # needs more, and the picture is large enough to be halved, that takes a second decoding.
         may_be_smaller = 0 < default_side < side and min(picture.size) >= 2 * default_side
         (at_default_side,) = look.each_seen([file]) if may_be_smaller else [picture]
         if isinstance(at_default_side, PictureDamaged):

@@ -28,7 +28,7 @@ TEXTS_AT_ONCE = 1024
 
 
 class Prepared:
-    """An `Encoding` that does not run the base. `report` is called with the progress."""
+    """An `Encoding` that does not run the base."""
 
     width = tuned.TOKENS  # the length to which each text is cut or padded
 
@@ -59,9 +59,7 @@ class Prepared:
         return PreparedPictures(self._encoder, files, look), pixel_hashes
 
     def texts(self, texts: Sequence[str]) -> Iterator[Any]:
-        """Yield the tokens of each text. If texts are too long and are cut, add a note for the
-        owner.
-        """
+        """Yield the tokens of each text, and add a note if some texts are cut."""
         if (cut := self._encoder.cut(texts, length=self.width)).texts:
             self.notes.append(str(cut))
         for start in range(0, len(texts), TEXTS_AT_ONCE):

@@ -75,6 +75,7 @@ class Rows:
         return torch.from_numpy(rows.reshape(len(chosen), self.shape[1]))
 
     def _no_room(self, reason: str | None) -> LearnerError:
+        # The features are on the disk twice: in the cache, and in the temporary file.
         needed_mb = 2 * self.shape[0] * self._row_bytes / 1e6
         return LearnerError(
             "disk",

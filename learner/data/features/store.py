@@ -1,12 +1,14 @@
 """A cache of one base's features in an SQLite file, which several processes may use at once.
 
 A *value* is the bytes that `frozen` stores for one record. Several data sources may share the file.
+The table `features` maps keys to values, and `uses` maps each source's stamps to keys. A reading of
+a source calls `begin`, then `by_stamp` for each record, `get` and `use` for those that were not
+found, and at last `finish`.
 
 Rules kept here:
-- a checksum covers each key and value. A value with a wrong checksum counts as missing. A file that
-  SQLite cannot read raises `Damaged`;
-- each source lists the values that it uses, by their stamps. Values that no source lists are
-  deleted, and so are sources that have not been read for UNUSED_S;
+- a value with a wrong checksum counts as missing. If SQLite cannot read the file, it is deleted,
+  and the method raises `Damaged`;
+- values that no source uses are deleted, and so are sources that have not been read for UNUSED_S;
 - a killed process loses only the values of the last WRITE_EVERY_S;
 - if the file cannot be written, as on a full disk, the work goes on, and `problem` says why.
 """
@@ -70,7 +72,7 @@ class Store:
         self.problem = ""
 
     def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or None if it is not stored. Raises Damaged."""
+        """Return the value of a key, or None if it is not stored."""
         if key in self._unwritten_values:
             return self._unwritten_values[key]
         for checksum, value in self._rows("SELECT checksum, value FROM features WHERE key=?", key):
@@ -80,15 +82,13 @@ class Store:
         return None
 
     def begin(self) -> None:
-        """Read what the source has used the last time. Raises Damaged."""
+        """Read what the source has used the last time."""
         self._unseen_stamps = dict(
             self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source)
         )
 
     def by_stamp(self, stamp: bytes) -> bytes | None:
-        """Return the value that this stamp had in the last reading, or None. The value stays in
-        use.
-        """
+        """Return the value that this stamp had in the last reading, or None, and keep it in use."""
         key = self._unseen_stamps.get(stamp)
         if not isinstance(key, bytes):  # the stamp is unknown, or its row is damaged
             return None
@@ -104,13 +104,13 @@ class Store:
             self._unwritten_values[key] = new
 
     def write_if_due(self) -> None:
-        """Write if WRITE_EVERY_S have passed, or MAX_WAITING values wait. Raises Damaged."""
+        """Write if WRITE_EVERY_S have passed, or MAX_WAITING values wait."""
         is_due = time.monotonic() - self._written_at > WRITE_EVERY_S
         if is_due or len(self._unwritten_uses) >= MAX_WAITING:
             self.write()
 
     def write(self) -> None:
-        """Write what is new. Raises Damaged."""
+        """Write the new values and uses in one transaction."""
         values = self._unwritten_values
         uses = self._unwritten_uses
         self._unwritten_values = {}
@@ -124,8 +124,7 @@ class Store:
         self._written_at = time.monotonic()
 
     def finish(self) -> None:
-        """Delete what is no longer used. Call this after the source's last record.
-        Raises Damaged."""
+        """Write the rest, and delete what is no longer used."""
         self.write()
         with self._guarded(), self._opened() as db:
             before = db.total_changes
@@ -169,9 +168,7 @@ class Store:
 
     @contextmanager
     def _guarded(self) -> Iterator[None]:
-        """Note harmless errors in `problem`. If the database is damaged, delete it and raise
-        Damaged.
-        """
+        """Raise Damaged for a damaged database. Other errors only set `problem`."""
         try:
             yield
         except OSError as error:
