@@ -5,7 +5,8 @@ and `changes` carries it over to changed data.
 
 Terms, beside those of `learner.data`:
 - A record's *side* is training, held out or unused.
-- A record's *key* is a digest of its inputs.
+- A record's *key* is a digest of its inputs. For a row of numbers, it joins two *halves*: a digest
+  of the even columns, and one of the odd columns. Correcting one cell changes only one half.
 - A *unit* is a set of records that must stay on one side: a group, equal records, or a single
   record.
 - The *history* of a run's split has each record's side, and the digests by which the record is

@@ -1,8 +1,8 @@
 """Keeps training records out of the evaluation when an owner's data change during a run.
 
 The owner may add, delete or correct records. This module finds the history's records in the new
-data, and splits the others. A *partial hash* is one that can survive a correction: of half of the
-inputs, or of a file's name.
+data, and splits the others. A correction changes a record's key, but usually leaves a *partial
+hash* the same: one half of the key, or the hash of a file's name.
 
 Rules kept here:
 - a record keeps its side, and a new record gets the side of its group. A unit with any training
@@ -45,7 +45,7 @@ def recognised(records: Records, history: History) -> Recognised:
     # These masks and `is_deleted` are over the history's records, all others over the current ones.
     was_trained = history.sides == TRAINING
     was_held = history.sides == HELD_OUT
-    # Equal keys are numbered, because the owner may have corrected one of two copies.
+    # Number equal keys: if the owner has corrected one of two copies, one must count as deleted.
     is_deleted = ~among(digests.numbered(history.keys), digests.numbered(records.keys))
 
     # 1. By key: the records that have not changed.
@@ -100,19 +100,16 @@ def held_out_now(
     held = units.having(known.held) & ~trained
     is_new = ~(trained | held)
     if fraction < fraction_before:  # the job asks for more training records
-        # Move some held-out units to training. Those with the lowest pseudo-random draws stay held
-        # out.
+        # The units with the lowest draws stay held out.
         indices = numpy.flatnonzero(held)
         indices = indices[numpy.argsort(drawing.draws(units.keys[indices]))]
         kept_count = max(1, round(len(indices) * fraction / fraction_before))
         held[indices[kept_count:]] = False
 
-    # If records were lost, hold out no new one, as long as half of the wanted number are held out.
     has_enough_held_out = held.sum() >= fraction * len(units) / 2
     if known.lost and has_enough_held_out:
         return held, ""  # all new records go to training
 
-    # Keep the held-out units, and add some of the new ones, chosen by their hashes.
     held_now = drawing.by_digest(
         units.keys, classes, fraction, held=held, is_free=is_new, is_private=is_private
     )

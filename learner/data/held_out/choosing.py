@@ -1,8 +1,8 @@
-"""Splits the held-out records into a validation half and a test half.
+"""Splits the held-out records into the choosing half and the reporting half.
 
-The best model is chosen on the first half, and its metrics are reported on the second half, so that
-the choice does not bias them. A record's half depends only on a hash of its group, so it stays the
-same when the data grow or are reordered.
+The best model is chosen on one half, and its metrics are reported on the other, so that the choice
+does not bias them. A record's half depends only on a hash of its group, so it stays the same when
+the data grow or are reordered.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ SALT = 2  # makes this hash independent of the hash that decides which records a
 
 
 def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) -> Tensor:
-    """Return the mask of the validation half, bool [n]. It is all False if the records are too few.
+    """Return the mask of the choosing half, bool [n]. It is all False if the records are too few.
 
     `y` has the targets. `groups`, int64 [n], has ids that stay the same when the data change.
     Without them, a record's position is its id.
@@ -42,7 +42,7 @@ def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) 
             return torch.zeros(len(y), dtype=torch.bool)
         if events is not None and not _has_distinct(ids[half & events], MIN_EVENTS):
             return torch.zeros(len(y), dtype=torch.bool)
-        if classes is not None:
+        if classes is not None:  # the classes other than the most frequent one count as events
             labels, counts = numpy.unique(classes[half], return_counts=True)
             if not _has_distinct(ids[half & (classes != labels[counts.argmax()])], MIN_EVENTS):
                 return torch.zeros(len(y), dtype=torch.bool)

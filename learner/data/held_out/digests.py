@@ -5,9 +5,7 @@ Rules kept here:
   chooses the held-out records by their digests, so other digests would give another test set;
 - the numbers in a record are hashed as float32, so that the record has the same digest in every
   file format. Only `of_numbers`, which also hashes ids, keeps all digits of a float64;
-- a record's digest has two 32-bit halves. One is computed from the columns 0, 2, 4, …, and the
-  other from the columns 1, 3, 5, … If the owner corrects one cell, only one half changes, and the
-  other half still identifies the record.
+- a row's digest has two 32-bit halves, from the columns 0, 2, 4, … and 1, 3, 5, …
 
 Each half is a sum of the numbers' bits times random factors (Lemire and Kaser, "Strongly universal
 string hashing is fast", 2014), mixed as in SplitMix64.
@@ -132,9 +130,8 @@ def halves(digests: Digests) -> tuple[Digests, Digests]:
 
 
 def total(digests: Digests) -> str:
-    """Combine digests into one that does not depend on their order."""
+    """Combine digests into one that does not depend on their order: the sum of their hashes."""
     blocks = (digests[begin : begin + BLOCK] for begin in range(0, len(digests), BLOCK))
-    # A sum does not depend on the order. Each digest is hashed once more before it is added.
     return f"{sum(int(mixed(block, 1).sum()) for block in blocks) % 2**64:016x}"
 
 
@@ -145,8 +142,6 @@ def among(digests: Digests, known: Digests) -> Mask:
         order = numpy.argsort(digests)
         known = numpy.sort(known)
         wanted = digests[order]
-        # A binary search finds the place where each digest would be in `known`. The digest is known
-        # if it really is at that place.
         is_known[order] = (
             known[numpy.searchsorted(known, wanted).clip(max=len(known) - 1)] == wanted
         )

@@ -2,7 +2,7 @@
 
 There are two methods to hold out a given fraction:
 - `by_digest` decides by each unit's key, so the result does not depend on the order of the data;
-- `stratified_holdout` decides by row number and seed, as earlier releases did.
+- `stratified_holdout` decides by row number and seed, as versions 1 and 2 of the preparation do.
 """
 
 from __future__ import annotations
@@ -56,23 +56,20 @@ def by_digest(
         is_held = numpy.where(is_free, is_held, held)
     if is_private:
         return is_held
-    # Correct each class whose number of held-out units is out of bounds.
     counts = numpy.bincount(classes)
     minimum, maximum = _bounds(counts, fraction)
     held_counts = numpy.bincount(classes[is_held], minlength=len(counts))
     for label in numpy.flatnonzero((held_counts < minimum) | (held_counts > maximum)):
         has_too_few = held_counts[label] < minimum[label]
-        # With too few, training units can move to the held-out side. With too many, it is the
-        # reverse.
+        # With too few held out, the training units with the lowest draws change sides. With too
+        # many, the held-out units with the highest draws do.
         movable = (classes == label) & (is_held != has_too_few)
         places = numpy.flatnonzero(movable if is_free is None else movable & is_free)
         places = places[numpy.argsort(drawn[places])]
-        # `places` is sorted by the draws. Add the units with the lowest draws, or remove those with
-        # the highest. In the second case the start index is negative, and so counts from the end.
         moved = (
             places[: minimum[label] - held_counts[label]]
             if has_too_few
-            else places[maximum[label] - held_counts[label] :]
+            else places[maximum[label] - held_counts[label] :]  # a negative index
         )
         is_held[moved] = has_too_few
     return is_held
@@ -81,7 +78,7 @@ def by_digest(
 def _bounds(counts: Numbers, fraction: float) -> tuple[Numbers, Numbers]:
     """Return the minimum and the maximum number of held-out units for each class."""
     expected = counts * fraction
-    # The minimum is half of the expected number, rounded up from a fraction above 0.25.
+    # The minimum is half of the expected number, rounded so that 1.25 gives 1, and 1.3 gives 2.
     minimum = numpy.ceil(expected / 2 - 0.25).astype(numpy.int64)
     # If the held-out set is large enough for one unit of each class, every class needs one. The
     # largest class needs one in any case.
@@ -94,8 +91,7 @@ def _bounds(counts: Numbers, fraction: float) -> tuple[Numbers, Numbers]:
 
 
 def stratified_holdout(labels: Tensor, share: float, seed: int) -> Tensor:
-    """Return the sorted indices, int64, of ⌈share · n⌉ held-out samples, stratified by class. They
-    follow from the seed and the samples' positions, as in versions 1 and 2 of the preparation.
+    """Return the sorted indices, int64, of ⌈share · n⌉ held-out samples, stratified by class.
 
     Each class keeps at least one training sample. Raises LearnerError (data) if nothing can be held
     out.

@@ -1,9 +1,9 @@
 """Stores the history of a run's split, so that the split survives changes of the data.
 
 The history and its summary each have a file beside the run's checkpoints, and are deleted with
-them. The history counts as a copy of the data, because trying all likely values reverses a hash
-(`daemon.storage.record_hashes`). So a backup has only the summary. After a restore or a deletion,
-the history can be rebuilt from the summary if the records are still the same, in the same order.
+them. The history counts as a copy of the data, because a record can be found from its hash by
+trying all likely values (`daemon.storage.record_hashes`). So a backup has only the summary. If the
+history is gone, it can be rebuilt from the summary while the records and their order are the same.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class History:
     keys: Digests  # hashes of the inputs
     groups: Digests = field(default_factory=_no_digests)  # hashes of the persons' ids
     names: Digests = field(default_factory=_no_digests)  # hashes of the files' names
-    # The records and groups that the run has trained on in earlier versions of the data.
+    # The records and groups that the run has trained on, but that are not in training now.
     former_keys: Digests = field(default_factory=_no_digests)
     former_groups: Digests = field(default_factory=_no_digests)
 
@@ -66,11 +66,11 @@ class History:
     is_shared: bool = False  # whether other peers have the same data set
     held_out_by: str = ""  # what has decided the split: "digest", "position" or "source"
     reading: str = ""  # a hash of the records in their order, and of the settings
-    fingerprint: str = ""  # a hash of the records and their sides
+    fingerprint: str = ""  # a hash of the records and their sides, in any order
     changed: str = ""  # a sentence on the last change of the data
     since: int = 0  # the round after which that change came
     doubt: str = ""  # a warning, if the run may have trained on held-out records
-    shown_fingerprint: str = ""  # the fingerprint that is shown outside this file
+    shown_fingerprint: str = ""  # `one_way(fingerprint)`, which is safe to show
 
     def summary(self) -> History:
         """Return a copy without the hashes of records, which a backup may contain."""
@@ -145,7 +145,7 @@ def _past_from_checkpoints(folder: Path, source_override: str, *, is_history_dam
         has_built_in_data = job.data.source in BUILT_IN and not source_override  # they never change
         if not metadata.trained or has_built_in_data:
             return Past(is_shared)
-        # From the version BY_RECORD of the preparation on, a run that has trained had a history.
+        # From version BY_RECORD on, every run that trains writes a history. So this one is lost.
         if is_history_damaged or meaning.get("preparation", 0) >= BY_RECORD:
             return Past(is_shared, is_lost=True)
         split = ByPosition(job.seed, job.data.holdout, 0 if is_shared else samples)
@@ -179,7 +179,7 @@ def _read(path: Path) -> History:
     with path.open("rb") as file, numpy.load(file, allow_pickle=False) as archive:
         stored = {name: archive[name] for name in archive.files}
     stored |= json.loads(str(stored.pop("facts")))
-    # Releases up to 0.5.0 have shown the fingerprint itself, and their runs' results name it.
+    # Releases up to 0.5.0 showed the fingerprint itself. Keep that, because results refer to it.
     stored.setdefault("shown_fingerprint", stored["fingerprint"])
     history = History(**{entry.name: stored[entry.name] for entry in fields(History)})
     arrays = (history.keys, history.groups, history.names)

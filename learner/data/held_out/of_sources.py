@@ -1,9 +1,6 @@
 """Computes the digests of the records in an array, a torch Dataset or a folder of pictures.
 
 For tables, see `learner.data.tables.samples`.
-
-If each half of a key covers half of the inputs (`Records.has_halves`), a corrected record can be
-found by the other half. Keys that come from ids, positions or pictures are not of that kind.
 """
 
 from __future__ import annotations
@@ -26,7 +23,8 @@ from learner.data.held_out import digests
 from learner.data.held_out.digests import Digests, Mask
 from learner.data.held_out.records import Records, with_groups
 
-# A picture that stays on disk is identified by its size and by PIECES samples of its bytes.
+# A picture that stays on disk is identified by its size and by PIECES samples of its bytes, which
+# is quicker than reading it all.
 PIECES = 4
 PIECE_BYTES = 1024
 READ_AT_ONCE = 1 << 22  # the most numbers that are read at once
@@ -55,8 +53,9 @@ def of_inputs(x: Any, *, may_read: bool) -> Records:
 def of_dataset(dataset: Any, reader: Inputs, source: str) -> tuple[Records, tuple[str, ...]]:
     """Hash the records of a torch Dataset. Return them, and notes for the owner.
 
-    A record is identified by the Dataset's attribute `ids`, else by its contents. A large Dataset
-    with `targets` need not be read, so its records are identified by their positions.
+    A record is identified by the Dataset's attribute `ids`, else by its contents. But a large
+    Dataset with the attribute `targets` is otherwise never read whole at the start. Reading it just
+    for the hashes would take long, so its records are identified by their positions.
     """
     if (own_ids := getattr(dataset, "ids", None)) is not None:
         with contextlib.suppress(ValueError):  # the attribute `ids` means something else
@@ -79,8 +78,7 @@ def grouped(records: Records, group_ids: Any) -> Records:
 def of_pictures(
     inputs: Sequence[Inputs], file_sets: Sequence[Files], groups: Groups
 ) -> tuple[Records, ...]:
-    """Hash the training pictures, and the test pictures if there are any. A picture is identified
-    by its name, and by its pixels or, on disk, its bytes.
+    """Hash each picture's name, and its pixels or, if it stays on disk, its bytes.
 
     `inputs` and `file_sets` have one entry for the training pictures, and perhaps one for the test
     pictures. `groups.ids` has the person of every picture, in the same order.
@@ -123,9 +121,6 @@ def _of_ids(raw_ids: Any, count: int) -> tuple[Digests, Mask]:
 
 
 def _sampled_bytes(file: Path) -> bytes:
-    """Return a file's size and a few short samples of its bytes, which is quicker than reading it
-    all.
-    """
     try:
         with file.open("rb") as opened:
             size = opened.seek(0, 2)

@@ -41,8 +41,7 @@ class Records:
     groups: Digests | None = None  # of the persons' ids
     grouped_by: str = ""  # the column or setting that gives these ids
     names: Digests | None = None  # of the files' names, which stay when a picture is saved anew
-    # Whether each key has two halves: one hashes the even columns of the inputs, and the other the
-    # odd columns. Keys of rows of numbers have them (`digests.of_rows`).
+    # Whether the keys have halves. Keys from ids, positions or pictures have none.
     has_halves: bool = True
 
     def __len__(self) -> int:
@@ -72,7 +71,7 @@ class Records:
 
     @cached_property
     def contents(self) -> Digests:
-        """A digest of all that is known of each record, except its file's name."""
+        """A digest of each record's inputs, target and group."""
         combined = self.keys
         for more in (self.targets, self.groups):
             combined = combined if more is None else digests.mixed(combined) + more
@@ -81,8 +80,9 @@ class Records:
     def are_equal_by_chance(self) -> bool:
         """Estimate whether different people often have the same inputs by chance.
 
-        A key has two halves, from the even and the odd inputs. The estimate multiplies how often
-        distinct keys share each half. True copies of a record do not affect it.
+        Counting equal keys cannot tell, because these may be true copies. So take only distinct
+        keys, and measure for each half the chance that two keys share it. If the halves are
+        independent, two people have the same key with the product of these chances.
         """
         if not self.has_halves or len(self) < 2:
             return False
@@ -96,9 +96,9 @@ class Records:
         if len(distinct := numpy.unique(sampled_keys)) < 2:
             return True
         first_chance, second_chance = map(_chance_of_equal, digests.halves(distinct))
-        # If one half is the same in all keys, as with a single input, no estimate is possible.
+        # If one half is the same in all keys, as with a single input, distinct keys never share the
+        # other. No estimate is possible then, so assume yes.
         has_constant_half = max(first_chance, second_chance) == 1.0
-        # With independent halves, two people have the same key with the product of both chances.
         expected_equals = len(distinct) / sampled_fraction * first_chance * second_chance
         return has_constant_half or expected_equals >= EQUAL_BY_CHANCE
 
@@ -184,8 +184,8 @@ def _first_linked(keys: Digests, group_of_record: Numbers, count: int) -> Number
     # Label propagation. A group's *label* is the lowest group known to be connected to it.
     labels = numpy.arange(count)
     while True:
-        # Each key takes the lowest label of its groups, and passes it to the groups that these
-        # labels name.
+        # Each key takes the lowest label of its groups. If one of them has the label 3, then group
+        # 3 gets the key's label, and so do, below, all groups with the label 3.
         label_of_key = numpy.full(len(key), count)
         next_labels = labels.copy()
         numpy.minimum.at(label_of_key, key, labels[group])

@@ -9,6 +9,7 @@ Two hashes of the whole data set answer two questions:
 - must the owner be told of a change? Yes, if `fingerprint` differs: the hash of the records with
   their sides, in any order.
 
+A split is *fixed* if the source's own test set decides it, or, for shared data, the job.
 `units.for_records(units.having(mask))` extends a mask of records to their whole units.
 
 Rules kept here:
@@ -17,8 +18,7 @@ Rules kept here:
   (`changes`);
 - peers that share a data set must train on the same records, so only the job decides their split:
   by hashes from `data.preparation` 3 on, and by row number before. Simulations do the same;
-- if such a split, or the source's own test set, holds out a record that was trained on, the record
-  is unused. But a test set that only repeats the training set stays, with a warning;
+- if a fixed split holds out a record that was trained on, the record is unused;
 - a run keeps its split while its data stay the same, even a split made by an earlier release.
 """
 
@@ -101,16 +101,14 @@ class Split:
 def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     """Split the records. `past` is what the run has stored, or None outside a run. Raises
     LearnerError (data) if nothing can be held out."""
-    # 1. Prepare the records. Equal records normally form one unit, because they are copies. But if
-    # different people often have equal inputs (age, sex, smoker), `counted` numbers the equal
-    # records, which gives them different keys. A run keeps the choice that it has stored.
+    # 1. Prepare the records. Equal records normally form one unit. But if different people often
+    # have equal inputs, `counted` gives them different keys. A run keeps its first choice.
     stored = (past.history or past.summary) if past is not None else None
     is_counted = stored.is_counted if stored is not None else records.are_equal_by_chance()
     if is_counted:
         records = records.counted(wanted.is_test)
     units = units_of(records)
     is_own_data = past is not None and not past.is_shared
-    # The held-out mask, if the source or the job alone decides it. Otherwise it is None.
     fixed_held_out = wanted.is_test
     if fixed_held_out is None and not is_own_data:
         fixed_held_out = _draw_held_out(units, wanted)
@@ -125,14 +123,14 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
     else:
         doubt = LOST if past is not None and past.is_lost else ""
 
-    # 3. Choose the sides. There are four cases.
+    # 3. Choose the sides.
     is_from_earlier_run = past is not None and past.is_inherited
     if before is not None and before.reading == reading and not is_from_earlier_run:
         # Nothing has changed since this very run stored its history.
         sides = before.sides
     elif fixed_held_out is not None:
-        # The source or the job decides the split. A shared data set of an old job, which splits by
-        # row number, is not checked for units on both sides; `_notes` only warns of them.
+        # An old job splits shared data by row number, which can put one unit on both sides. That
+        # split stays as it is, and `_notes` only warns of it.
         sides = _without_trained(
             records, units, fixed_held_out, before, is_strict=wanted.by_record or is_own_data
         )
@@ -141,8 +139,7 @@ def split(records: Records, wanted: Wanted, past: Past | None) -> Split:
         # TRAINING is 0 and HELD_OUT is 1.
         sides = _draw_held_out(units, replace(wanted, by_record=True)).astype(numpy.uint8)
     else:
-        # The peer's own data have changed, or the history comes from an earlier run. Records that
-        # are recognised keep their sides where possible.
+        # The peer's own data have changed, or the history comes from an earlier run.
         recognised = changes.recognised(records, before)
         classes = units.classes(wanted.strata)
         held_units, new_doubt = changes.held_out_now(
@@ -231,8 +228,8 @@ def _without_trained(
     trained = numpy.zeros(len(records), numpy.bool_)
     if is_strict:
         trained = units.for_records(units.having(~held))
-        # Every held-out record also occurs in training. That is the owner's choice, and a note
-        # warns of it, so the records stay held out.
+        # If the test set only repeats the training set, that is the owner's choice. Keep it;
+        # `_notes` warns of it.
         if trained.all():
             return held.astype(numpy.uint8)
     if before is not None:
@@ -244,8 +241,8 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     """Reconstruct the history of a run from an earlier release, which stored none. Only the number
     of its training records shows whether the data are still the same.
 
-    If they have changed, the result has an empty fingerprint, which equals no real one. It then
-    describes the data as they were: if rows were appended, only the earlier rows.
+    If they have changed, the result describes the data as they probably were, and has an empty
+    fingerprint, which equals no real one.
     """
     assert past.by_position is not None
     old_run = past.by_position
@@ -261,14 +258,12 @@ def _of_earlier_release(records: Records, wanted: Wanted, past: Past, reading: s
     history = replace(
         history, share=min(old_run.holdout, wanted.most / count), held_out_by="position"
     )
-    # `samples` is the number of training records that the run had, or 0 if that is unknown. If it
-    # fits, assume that the data are the same.
+    # If the run's number of training records fits, or is unknown (0), assume the same data.
     if old_run.samples in (0, count - int(held.sum())):
         return replace(history, reading=reading)
-    # The data have changed, which the empty fingerprint says. The source still decides the sides.
     if wanted.is_test is not None:
         return replace(history, fingerprint="")
-    # The data have changed. Assume that rows were appended.
+    # Assume that rows were appended, and find out how many rows the data had before.
     matching_sizes = _earlier_sizes(old_run, wanted.most, count)
     # If no size fits, any record may have been trained on. The same holds for pictures (`names`),
     # because new files can be anywhere in a folder's order.
@@ -304,7 +299,7 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
 def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
     """Rebuild a run's history from its summary. Return None if the records have changed since."""
     reading = _hash_of_reading(records, fixed, summary.share)
-    if one_way(reading) != summary.reading:  # a summary stores this hash hashed once more
+    if one_way(reading) != summary.reading:
         return None
     hashed = _next_history(records, summary.sides, None)
     return replace(
@@ -318,8 +313,8 @@ def _from_summary(records: Records, fixed: Mask | None, summary: History) -> His
 
 
 def _shown_fingerprint(now: History, before: History | None) -> str:
-    """Return the fingerprint in the form that may be shown to others, which is hashed once more.
-    While the data stay the same, the run keeps the form that it has shown before.
+    """Return the fingerprint in a form that is safe to show (see `one_way`). While the data stay
+    the same, keep the form that was shown before, which an earlier release may have chosen.
     """
     if before is not None and before.fingerprint == now.fingerprint and before.shown_fingerprint:
         return before.shown_fingerprint
@@ -329,7 +324,7 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
 def _hash_of_reading(records: Records, fixed: Mask | None, fraction: float) -> str:
     """Hash all that decides a split, including the order of the records."""
     # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
-    # if the record is in `fixed`.
+    # if a fixed split holds it out.
     places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
     places += numpy.uint64(0) if fixed is None else fixed
     places += records.contents
@@ -362,7 +357,6 @@ def _next_history(records: Records, sides: Sides, before: History | None) -> His
 
 
 def _without(some: Digests, others: Digests) -> Digests:
-    """Return the distinct hashes that are in `some` but not in `others`."""
     remaining: Digests = digests.different(some[~among(some, others)])
     return remaining
 
@@ -401,7 +395,6 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
             )
         )
     expected_count = wanted.fraction * len(units) if wanted.is_test is None else 0
-    # Warn if nothing is held out, or less than a third of the expected number of units.
     if not held_count or (units.having(held).sum() < expected_count / 3 and expected_count >= 3):
         how_many = f"only {held_count:,} records are" if held_count else "nothing is"
         notes.append(
@@ -411,7 +404,6 @@ def _notes(now: History, units: Units, wanted: Wanted) -> list[Message]:
             )
         )
     elif units.of_record is not None:  # units may have several records
-        # The held-out records whose unit also has a training record.
         leaked = units.for_records(units.having(now.sides == TRAINING)) & held
         if leaked.sum() == held_count and wanted.is_test is not None:
             notes.append(Message(ALL_EQUAL))
