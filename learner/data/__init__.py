@@ -10,7 +10,8 @@ Terms, also of these folders:
 - A *partition* divides one data set into parts, to simulate non-IID data.
 - `own` has the owner's private settings for reading the data (`OwnTable`).
 
-The versions of the preparation have names, such as BY_RECORD (`gossipd.inputs.preparation`).
+The versions of the preparation are AS_STORED (1), AS_SEEN (2), BY_RECORD (3), WHOLE (4) and later
+ones. A job that names none has UNNAMED, which is 2 (`gossipd.inputs.preparation`).
 """
 
 from typing import Any

@@ -68,9 +68,7 @@ class Batches:
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Return a copy of the state: `order` (int64 [n], or empty before the first epoch),
-        `position` and `epoch` (int64 [1]), and `random` (the generator's state).
-        """
+        """Return a copy of the state. Its `order` is int64 [n], or empty before the first epoch."""
         return {
             "order": self._order.clone(),
             "position": torch.tensor([self._position]),
@@ -112,12 +110,11 @@ class SecretBatches(Batches):
         super().__init__(samples, batch_size, torch.Generator())
         self._uniform = uniform
         self._is_copy = orders is not None
-        # The order of each epoch. It is shared with copies, which reach an epoch before this object
-        # does.
+        # The order of each epoch. A secret order cannot be drawn twice, so this object shares the
+        # dictionary with its copies, which read ahead. Only the original removes entries.
         self._orders: dict[int, Tensor] = {} if orders is None else orders
 
     def copy(self) -> SecretBatches:
-        """The same batches from here on."""
         twin = SecretBatches(self._indices, self._size, self._uniform, self._orders)
         twin._begin(self._order, self._position)
         twin.epoch = self.epoch

@@ -1,17 +1,16 @@
 """Computes how many samples of each class each part gets, for the partition `ratios`.
 
 Theory of operation. The job gives each part's size and class ratios. Part p of size s_p requests
-s_p · r_pc samples of class c, where the row r_p sums to 1. These numbers are rounded by the largest
-remainder method. If a class then has too few samples, roundings are moved to other classes along an
-alternating path through the parts. Every count is the floor or the ceiling of the requested number.
-Such a rounding exists if the classes have enough samples for the unrounded numbers (a flow with
-integer bounds has an integer solution; Cox 1987, "controlled rounding").
+s_p · r_pc samples of class c, where the row r_p sums to 1. Each part rounds these numbers down, and
+then rounds up those with the largest remainders, until it has its size. That may *exceed* a class:
+ask for more samples than it has. Then a part rounds that class down, and another class up. If that
+class is full too, another part does the same with it, and so on. This always succeeds if the
+classes have enough samples for the unrounded numbers (a flow with integer bounds has an integer
+solution; Cox 1987, "controlled rounding").
 
 For example, two parts each request 1.5 samples of class A and 1.5 of class B, and each class has 3
 samples. Both parts first round A up and B down, which needs 4 samples of A. So one part moves its
 rounding to B. The counts are then (1, 2) and (2, 1).
-
-Overlapping parts do not compete for samples, so each part is rounded by itself.
 
 Arithmetic is exact (fractions), so that all machines round alike.
 """
@@ -46,12 +45,10 @@ def allocate(
     class. Part p gets the fraction f_p of all n samples, with the class ratios of its row, in any
     scale.
 
-    Sizes are ⌊f_p · n⌋. If the fractions (default: 1 / parts each) sum to 1, the remaining samples
-    go to the parts with the largest remainders, if the classes have enough. Raises LearnerError
-    (data) if a class has no ratio or too few samples.
+    Without `fractions`, the parts have equal sizes. Raises LearnerError (data) if a class has no
+    ratio or too few samples.
     """
     proportions, size_fractions = _request(len(available), ratios, fractions)
-    # Use the first list of part sizes for which every class has enough samples.
     for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
         unrounded_counts = [
             [size * proportion for proportion in row]
@@ -138,16 +135,12 @@ def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
 
 def _rounded(exact: Rows, sizes: list[int], available: Sequence[int]) -> Counts:
     """Round the exact counts so that each part has its size, and no class is exceeded."""
-    # Round all counts down. Then each part rounds up its counts with the largest remainders, until
-    # it has its size. `raised` marks these counts.
     floors = numpy.array([[int(value) for value in row] for row in exact], numpy.int64)
     raised = numpy.zeros(floors.shape, bool)
     for part, row in enumerate(exact):
         missing = sizes[part] - int(floors[part].sum())
         by_remainder = sorted(range(len(row)), key=lambda c: int(row[c]) - row[c])
         raised[part, by_remainder[:missing]] = True
-    # That may exceed a class. A rounding can move to any count that is neither rounded up yet nor
-    # an integer.
     is_integer = numpy.array([[value.denominator == 1 for value in row] for row in exact])
     _move_excess(raised, ~raised & ~is_integer, numpy.array(available) - floors.sum(0))
     return floors + raised
@@ -194,9 +187,7 @@ def _path_to_room(
 def _too_few(
     proportions: Rows, requested: list[Fraction], available: Sequence[int]
 ) -> LearnerError:
-    """Build the error for a request that exceeds a class, with the largest fractions that would
-    fit.
-    """
+    """Build the error for an exceeded class, with the largest fractions that would fit."""
     samples = sum(available)
     wanted = [fraction * samples for fraction in requested]
     # TOLERANCE may round a size up. Use the larger number, so that a class that was exceeded in

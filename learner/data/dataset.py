@@ -1,7 +1,9 @@
 """Defines `Dataset`, a peer's checked training and held-out samples, and loads it.
 
+`load` reads the data alone, and `load_job` also applies the job's base. A learner calls their forms
+`…_for_run`, which also return the history of the split for the run to store.
+
 Rules kept here:
-- all sources give the same `Dataset`; `sources` reads them, and `loading` splits them;
 - the code that reads files is imported only when there is something to read, so that a script's
   job does not load it;
 - inputs are in memory, or behind a reader if they are too large; targets are always in memory;
@@ -60,7 +62,7 @@ class Dataset:
     look: Look | None = None
     """How images were prepared."""
     normal: tuple[float, float] | None = None
-    """The mean and the deviation with which their pixels, from 0 to 1, were normalised."""
+    """The mean and the deviation with which pixels from 0 to 1 were normalised."""
     have_pixels: bool = False
     """Whether the images had values up to 255, which were scaled to [0, 1]."""
     messages: tuple[Message, ...] = ()
@@ -79,9 +81,7 @@ class Dataset:
     grouped_by: str = ""
     """What names the groups, such as a column; '' if only equal records form them."""
     choosing: Tensor = field(default_factory=lambda: torch.zeros(0, dtype=torch.bool))
-    """The mask of the held-out records that may be used to select the best model, bool [n]. The
-    others report its metrics (`held_out.choosing`).
-    """
+    """The mask of the held-out records in the choosing half, bool [n] (`held_out.choosing`)."""
     held_out_by: str = ""
     """What has decided the split: "digest" (a hash of each record or group), "position" (the row
     number), or "source" (the source has its own test samples).
@@ -175,7 +175,7 @@ def load_job(
     bases_dir: str = "",
     shelf: str = "",
 ) -> Dataset:
-    """Like `load`, but if the job has a base, it makes the inputs. `bases_dir` is the folder of
+    """Like `load`, but the job's base, if any, makes the inputs. `bases_dir` is the folder of
     bases, '' for the current user's; `shelf` was its name in 0.2.0. Raises LearnerError.
     """
     past = _past(run, source_override)
@@ -191,9 +191,7 @@ def load_job_for_run(
     past: Past | None,
     setting: Setting,
 ) -> tuple[Dataset, History | None]:
-    """As `load_for_run`, but the job's base, if any, encodes the records as inputs. `setting` has
-    this peer's options for that, such as the folder of bases.
-    """
+    """Like `load_for_run`, but the job's base, if any, makes the inputs, as `setting` says."""
     encoding = None
     if settings.model.base and not settings.trains_script:
         from learner.data.features.bases import encoding_of
@@ -234,12 +232,11 @@ def load_for_run(
     *,
     is_private: bool = False,
 ) -> tuple[Dataset, History | None]:
-    """Like `load`, but keep the run's stored split, `past`, which is None outside a run. Also
-    return the history of the split, which the run must store, or None for built-in data, which
-    never change.
+    """Like `load`, but keep the run's stored split, `past`. The history is None outside a run,
+    where `past` is None, and for built-in data.
     """
     source = source_override or data.source
-    if source == "none":  # a job without data gets an empty data set
+    if source == "none":
         nothing = torch.empty(0, 1)
         labels = torch.empty(0, dtype=torch.long)
         return Dataset(nothing, labels, nothing, labels, 2), None

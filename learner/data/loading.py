@@ -1,7 +1,6 @@
 """Reads a data source, checks its samples, and splits them into a `Dataset`.
 
-This module imports the code for all kinds of files, so `dataset` imports it only when there are
-data. `held_out` explains the split and its terms.
+`held_out` explains the split and its terms, such as side, unit, and shared or own data.
 """
 
 from __future__ import annotations
@@ -55,9 +54,9 @@ def read_and_split(
     is_private: bool,
 ) -> tuple[Dataset, History | None]:
     """Do `dataset.load_for_run` for a source that has records. Raises LearnerError (data)."""
-    # Refuse a source of classes for a task without classes. Two other errors come first, and
-    # `sources.read` reports them below: the source is still the placeholder OWN, because the owner
-    # has named no data; or the job needs a table, which a source of classes is not.
+    # Some sources, such as a folder of pictures, can only give classes. Refuse them for other
+    # tasks, unless `sources.read` has a better error: the owner has named no data (OWN), or no
+    # table.
     checks_classes = source != OWN and not data.columns
     if checks_classes and not data.task.has_classes and gives_classes(source):
         raise LearnerError(
@@ -88,8 +87,7 @@ def read_and_split(
     sample_sets = [prepared(raw.x, raw.y, source)]
     if raw.x_test is not None and raw.y_test is not None:
         sample_sets.append(prepared(raw.x_test, raw.y_test, f"{source} (test samples)"))
-    # Step 3: split. `is_own` is true for this peer's own data, and false for a data set that all
-    # peers have and divide among them.
+    # Step 3: split.
     records, notes = _records(raw, sample_sets, source, preparation, identify=identify)
     wanted = _wanted(raw, sample_sets, data, seed, by_record=by_record)
     is_own = past is not None and not past.is_shared
@@ -135,13 +133,10 @@ def _records(
     notes = []
     sources_and_sets = zip((raw.x, raw.x_test), sample_sets, raw.groups, strict=False)
     for place, (x, (_, y), ids) in enumerate(sources_and_sets):
-        # Take the source's own hashes if it has any, and otherwise hash the inputs.
         records = raw.records[place] if raw.records else of_sources.of_inputs(x, may_read=identify)
         if records.targets is None:
             records = replace(records, targets=digests.of_rows(y.numpy()))
         name = "groups of the test samples" if place else "groups"
-        # `ids` are the group ids that the source gives. Invalid ones are an error from version
-        # BY_RECORD on, and only a note in earlier versions.
         if ids is not None and not identify:
             notes.append(f"{name} count only with data.preparation = {BY_RECORD}")
         elif ids is not None:
@@ -164,10 +159,8 @@ def _wanted(
     by_record: bool,
 ) -> Wanted:
     """Describe the split that the job and the source ask for."""
-    # The split is stratified, for example by class.
     strata = torch.cat([data.task.strata(y) for _, y in sample_sets]).numpy()
     x, y = sample_sets[0]
-    # A source that fixes its own held-out fraction also gets a fixed seed.
     holdout, seed = (data.holdout, seed) if raw.holdout is None else (raw.holdout, 0)
     is_test = numpy.arange(len(strata)) >= len(y) if len(sample_sets) > 1 else None
     is_in_memory = isinstance(x, Tensor)
@@ -194,7 +187,7 @@ def _sides(sample_sets: Sequence[SampleSet], sides: Sides) -> tuple[Inputs, Tens
 def _with_split(dataset: Dataset, result: Split, raw: sources.Raw, task: tasks.Task) -> Dataset:
     """Add to the data set what follows from the split: groups, fingerprint, missing values."""
     sides = result.history.sides
-    units = result.units  # what the split keeps together: groups, or single records
+    units = result.units
     is_training = sides == TRAINING
     is_held_out = sides == HELD_OUT
     train_groups, test_groups = [
@@ -226,10 +219,7 @@ def _dataset(
     names: tuple[str, ...],
     seed: int,
 ) -> Dataset:
-    """Build the data set. `sides` says for each sample whether it is for training, held out or
-    unused, and `names` are the classes. Only training samples are augmented. Raises LearnerError
-    (data).
-    """
+    """Build the data set; `names` are the classes. Raises LearnerError (data)."""
     x, y, x_test, y_test = _sides(sample_sets, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(

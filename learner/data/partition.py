@@ -70,13 +70,15 @@ def split(labels: Tensor, partition: job.Partition, seed: int) -> list[LongTenso
 def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[LongTensor]:
     """Like `split`, for the training samples of a data set.
 
-    Each group goes to one part as a whole, as each patient is at one hospital. One exception: the
-    kind of partition assigns classes to parts, and a group has several classes.
+    Each group goes to one part as a whole, as each patient is at one hospital. That is impossible
+    if the partition assigns classes to parts and a group has several classes. Then groups are
+    ignored.
     """
     labels = dataset.strata
     if not dataset.grouped_by or dataset.train_groups is None or partition.kind == "none":
         return split(labels, partition, seed)
     # Number the groups in the order of the data, because some kinds of partition follow that order.
+    # The double argsort gives each group's rank by its first record.
     _, first_records, sorted_group = numpy.unique(
         dataset.train_groups.numpy(), return_index=True, return_inverse=True
     )
@@ -95,7 +97,8 @@ def parts_of(dataset: Dataset, partition: job.Partition, seed: int) -> list[Long
             f"{group_count} groups ({dataset.grouped_by}) cannot be split into"
             f" {partition.parts} parts; set partition.parts to at most {group_count}",
         )
-    # Each record is in a part as often as its group.
+    # Each record is in a part as often as its group. `repeat_interleave` turns these counts into
+    # indices: [2, 0, 1] gives [0, 0, 2].
     group_counts_by_part = (
         part.bincount(minlength=group_count) for part in split(group_classes, partition, seed)
     )

@@ -31,8 +31,7 @@ class PoissonBatches:
         has_secrets: bool = False,
     ) -> None:
         """`samples` has the indices, int64 [n], or is their number n for 0 … n−1. `uniform(n)`
-        returns n random numbers in [0, 1). Only `copy` passes `drawn`. If `has_secrets` is true,
-        `epoch` gives secrets.
+        returns n random numbers in [0, 1). Only `copy` passes `drawn`.
         """
         self._indices = torch.arange(samples) if isinstance(samples, int) else samples
         self.rate = min(1.0, batch_size / len(self._indices))
@@ -40,8 +39,8 @@ class PoissonBatches:
         self._uniform = uniform
         self._has_secrets = has_secrets
         self._position = 0
-        # The batches by their number. Copies share this, because they read the next batches from
-        # the disk ahead of this object.
+        # The batches by their number. A batch cannot be drawn twice, so this object shares the
+        # dictionary with its copies, which read ahead.
         self._drawn = {} if drawn is None else drawn
         self._is_copy = drawn is not None
 
@@ -60,8 +59,8 @@ class PoissonBatches:
 
     @property
     def epoch(self) -> Epoch:
-        """The epoch of the newest batch, from 1. A new one begins after every `per_epoch` batches.
-        With `has_secrets`, this is a secret for each sample of the batch instead."""
+        """What seeds the augmentation of the newest batch: its epoch, from 1, or with `has_secrets`
+        a secret for each sample."""
         return self._drawn[self._position][1] if self._position else 0
 
     @property
@@ -82,7 +81,6 @@ class PoissonBatches:
         return twin
 
     def state(self) -> dict[str, Tensor]:
-        """Return no state: private batches are never stored."""
         return {}
 
     def restore(self, state: dict[str, Tensor]) -> None:

@@ -88,8 +88,7 @@ class Raw:
     look: folders.Look | None = None  # How a picture becomes such a sample.
     # The mean and the deviation with which pixels from 0 to 1 were normalised.
     normal: tuple[float, float] | None = None
-    # Whether another version of the preparation would give other inputs.
-    depends_on_preparation: bool = False
+    depends_on_preparation: bool = False  # Versions 1 and 2 would give different inputs.
     has_converted_colours: bool = False  # Versions 2 and 3 would give different inputs.
     # Digests that identify the samples and the test samples, if x alone does not.
     records: tuple[Records, ...] = ()
@@ -148,8 +147,7 @@ def _folder(path: Path, data: job.Data, own: OwnTable, encoding: Encoding | None
     renamed = own.classes_by_folder(data.classes)
     folder = folders.read(path, data.classes, look, decode=encoding is None, renamed=renamed)
     files = [file for file_set in folder.files for file in file_set.paths]
-    # Refuse unsuitable pictures: segmentation masks among the pictures (from version WHOLE of the
-    # preparation on), and pictures whose brightness is far from what the job states.
+    # Refuse segmentation masks, and pictures whose brightness is far from what the job states.
     if look.preparation >= WHOLE and (
         why := masks.in_folder(path, files, [*data.classes, *renamed])
     ):
@@ -184,8 +182,6 @@ def _encoded(
 ) -> tuple[list[Inputs | None], list[Inputs | None]]:
     """Return the inputs of the training and the test images, and the values that identify them.
     Features cannot identify an image, because their last digits differ between machines."""
-    # `file_sets` has the training files, and perhaps the test files. Encode them together, and
-    # split the result afterwards.
     x, pixel_hashes = encoding.pictures(
         [file for file_set in file_sets for file in file_set.paths], look
     )
@@ -209,10 +205,8 @@ def _table(path: str, data: job.Data, own: OwnTable, encoding: Encoding | None) 
         table = tables.by_columns(path, data.columns, own, encoding, data)
     else:
         table = tables.of_numbers(path, data, own)
-    # No copy is needed, because nothing else uses these arrays.
     x, y = (torch.from_numpy(array) for array in (table.x, table.y))
     raw = Raw(x, y, names=table.classes, inputs=table.inputs, notes=table.notes)
-    # A table that was read by the job's columns has more to report, such as its empty cells.
     if (converted := table.by_columns) is None:
         return raw
     if picture_columns(data.columns):
@@ -294,7 +288,6 @@ def _digits_table() -> Any:
 
 
 def _torchvision(source: str, data_dir: str, *, download: bool) -> Raw:
-    """Read one of torchvision's data sets from `data_dir`, or download it if that is allowed."""
     class_name, mean, deviation = PICTURE_SETS[source]
     dataset_class = getattr(imports.torchvision().datasets, class_name)
     root = Path(data_dir or ".").expanduser()
@@ -381,9 +374,7 @@ def _datasets(
     *,
     identify: bool,
 ) -> Raw:
-    """Wrap the one or two Datasets that the owner's function has returned. Each gets a reader, so
-    that its samples are read when needed.
-    """
+    """Wrap each Dataset that the owner's function has returned in a reader."""
     readers = [FromDataset(dataset, reference, seed, preparation) for dataset in datasets]
     # This becomes [x, y] or [x, y, x_test, y_test], the first fields of `Raw`.
     x_and_y: list[Any] = []

@@ -96,7 +96,7 @@ class SplitReport:
         return float(numpy.abs(shares - whole / max(whole.sum(), 1)).sum(1).mean() / 2)
 
     def as_dict(self) -> dict[str, Any]:
-        """Lists, numbers and strings, for JSON."""
+        """Return the report for JSON."""
         return {
             "title": self.title,
             "class_names": list(self.class_names),
@@ -145,7 +145,7 @@ class SplitReport:
             raise LearnerError("disk", f"cannot write {path}: {error}") from None
 
     def _summary(self) -> list[str]:
-        """Return the lines above the table or chart: the totals, and how much the parts differ."""
+        """Return the lines above the table or chart."""
         sizes = self.sizes
         class_count = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
@@ -162,7 +162,7 @@ class SplitReport:
         return lines
 
     def _full_rows(self) -> Iterator[list[str]]:
-        """Yield the rows of a table with one column for each class, beginning with the heading."""
+        """Yield the rows of a table with one column for each class."""
         yield ["part", "samples", *map(self._name, range(self.counts.shape[1]))]
         for index, row in enumerate(self.counts):
             yield [self._part(index), *_cells(row)]
@@ -185,7 +185,6 @@ class SplitReport:
         return f"{index + 1}/{len(self.counts)}"
 
     def _name(self, label: int, width: int = COLUMN_WIDTH) -> str:
-        """Return a class's name, or else its number, shortened to `width` characters."""
         name = self.class_names[label] if self.class_names else str(label)
         return name if len(name) <= width else f"{name[: width - 1]}…"
 
@@ -195,15 +194,12 @@ class SplitReport:
 
         classes = self.counts.shape[1]
         colours = colormaps["tab10" if classes <= 10 else "tab20"]
-        # One row of `columns` for each bar: the parts, and last the unused samples if there are
-        # any.
         columns = numpy.vstack([self.counts, self.unused_by_class[None]])
         columns = columns if self.unused else columns[:-1]
         places = numpy.arange(len(columns)) + 1
         bottom = numpy.zeros(len(columns), numpy.int64)
         edge = {"edgecolor": "white", "linewidth": 0.6 if len(columns) <= 40 else 0.15}
         stacks = []
-        # Draw one class at a time, on top of the classes before it.
         for label in range(classes):
             heights = columns[:, label]
             bars = axes.bar(places, heights, 0.86, bottom, color=colours(label), **edge)
@@ -252,12 +248,10 @@ class SplitReport:
 
 
 def _cells(row: Counts) -> list[str]:
-    """Return a row's cells: its total, and then each class's count, with a dot for 0."""
     return [str(int(row.sum())), *(str(count) if count else "·" for count in row.tolist())]
 
 
 def _span(values: Counts) -> str:
-    """Return the range of the values as a text, such as '3 … 7'."""
     low = int(values.min())
     high = int(values.max())
     return str(low) if low == high else f"{low} … {high}"

@@ -3,8 +3,7 @@
 `gossipd.splits` has the other kinds.
 
 Rules kept here:
-- both functions are a `partition.Rule`: they map labels, int64 [n], to the sample indices of each
-  part, in any order;
+- `classes` and `ratios` map labels, int64 [n], to the sample indices of each part, in any order;
 - a sample is in at most one part, except in `ratios` with `partition.overlap`. `ratios`, and
   `classes` with `drop_rest`, can leave samples out;
 - `partition.split` has checked the settings. These functions check them against the data, and raise
@@ -37,7 +36,7 @@ def classes(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]
         for label in class_numbers(text):
             parts_of_class[label].append(part)
     _check_classes(parts_of_class, [len(members) for members in by_class], partition)
-    # Each part is a list of pieces. The empty piece lets `torch.cat` work for any part.
+    # The empty tensor lets `torch.cat` work for a part without classes.
     parts = [[torch.empty(0, dtype=torch.int64)] for _ in range(partition.parts)]
     for label, sharers in sorted(parts_of_class.items()):
         for part, piece in zip(sharers, by_class[label].tensor_split(len(sharers)), strict=True):
@@ -54,7 +53,6 @@ def ratios(labels: Tensor, partition: job.Partition, seed: int) -> list[Tensor]:
     if partition.overlap:
         counts = allocate_overlapping(sizes, partition.ratios, partition.fractions)
         return _draw_overlapping(by_class, counts, numpy_generator(seed, "overlap"))
-    # `counts` says how many samples of each class each part gets, [parts, classes].
     counts = allocate(sizes, partition.ratios, partition.fractions)
     return split_groups(by_class, counts.T)
 
@@ -101,6 +99,5 @@ def _check_classes(
 
 
 def _listed(labels: list[int]) -> str:
-    """'0, 1, 2', shortened if long."""
     shown = [str(label) for label in labels]
     return ", ".join(shown if len(shown) <= 20 else [*shown[:18], "…", shown[-1]])

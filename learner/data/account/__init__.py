@@ -80,7 +80,6 @@ class Account:
         return [HEADING, *lines] if lines else [NOTHING]
 
     def _subjects_by_reason(self, kind: Lost) -> list[tuple[Message, list[str]]]:
-        """Collect the entries of one kind by reason. Reasons beyond MAX_LINES become one."""
         by_reason: dict[Message, list[str]] = {}
         for entry in self.of(kind):
             subjects = by_reason.setdefault(entry.reason, [])

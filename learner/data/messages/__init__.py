@@ -47,7 +47,9 @@ def terminal_only(advice: str) -> Remedy:
 
 
 def chained(messages: Iterable[Message]) -> Message:
-    """Join messages into one. The later messages follow the remedies of the first message."""
+    """Join messages into one. A message has only one finding, so the later findings and their
+    remedies become further remedies of the first.
+    """
     result = NO_MESSAGE
     for message in filter(None, messages):
         if result:
@@ -59,7 +61,9 @@ def chained(messages: Iterable[Message]) -> Message:
 
 
 def suffixed(message: Message, suffix: str, *, page: str | None = None) -> Message:
-    """Return the message with more text at its very end, after the remedies."""
+    """Return the message with more text at its very end. Its remedies become one, so that the text
+    follows all of them. `page` is the suffix for the page, if that differs.
+    """
     page_suffix = suffix if page is None else page
     shown = message.for_page()
     text, advice = _with_suffix(message, suffix)
