@@ -2,8 +2,7 @@
 
 Rules kept here:
 - the message says what was wrong, where, and what to do about it; users see it unchanged;
-- `kind` is one of `KINDS`, and becomes the `kind` of a `Failed` reply to the daemon;
-- a GPU that runs out of memory is such a mistake (`explaining_gpu_memory`);
+- `kind` becomes the `kind` of a `Failed` reply to the daemon;
 - any other exception is a bug in gossipd and is reported as one, with its traceback.
 """
 
@@ -19,14 +18,13 @@ from gossipd.messages import Message, Remedy
 # no mistake: it asks the daemon to start a new learner.
 Kind = Literal["data", "model", "job", "disk", "layout", "checkpoint", "script", "anew", "library"]
 KINDS: tuple[Kind, ...] = get_args(Kind)
-# Texts by which a lack of GPU memory is recognized. The first is in the errors of PyTorch's
-# allocators and of drivers, the second in those of cuBLAS and cuDNN. The type of the exception is
-# not enough, because only some of these errors have a type of their own.
+# A lack of GPU memory is recognized by its text, because only some of these errors have a type of
+# their own. The first text comes from PyTorch and the drivers, the second from cuBLAS and cuDNN.
 NO_MEMORY = ("out of memory", "_STATUS_ALLOC_FAILED")
 
 
 class LearnerError(Exception):
-    """A mistake that a user can correct. `kind` says where it is (see `Kind`)."""
+    """A mistake that a user can correct."""
 
     def __init__(self, kind: Kind, message: Message | str, reason_code: str = "") -> None:
         """`reason_code` is the reason that other peers may be told (`learner.job.reasons`), or
@@ -53,8 +51,8 @@ def is_out_of_memory(error: BaseException | None) -> bool:
 def explaining_gpu_memory(remedy: str) -> Iterator[None]:
     """Raise LearnerError (model) with the `remedy` if the block runs out of GPU memory.
 
-    Use it only around whole commands. Inside a search or an experiment, an error of this kind would
-    be taken for training that diverged.
+    Use it only around whole commands. Code that tries many settings, such as an experiment, takes a
+    LearnerError (model) to mean that training has diverged.
     """
     try:
         yield

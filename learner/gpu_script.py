@@ -32,7 +32,7 @@ def main(device: torch.device) -> None:
     first_outputs = model(watched).detach()
 
     def evaluate() -> dict[str, Tensor]:
-        """Report how some outputs have changed. A wrong model can have the right loss."""
+        """Report how some outputs have changed. The loss alone would not reveal a wrong model."""
         changes = (model(watched) - first_outputs).flatten()
         return {f"change_{number}": change for number, change in enumerate(changes)}
 

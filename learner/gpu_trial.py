@@ -1,8 +1,8 @@
 """Implements `gossipd gpu`: trains small jobs on a GPU, and compares the results with the CPU's.
 
-Rules kept here:
-- the jobs use the built-in digits or random points, so the report has nothing of the owner's data;
-- a trial that fails is a line of the report, and the others still run.
+Each check is a *trial*: a function that returns its text for the report, or raises an exception if
+it fails. The other trials then still run. The jobs use the built-in digits or random points, so the
+report has nothing of the owner's data.
 """
 
 from __future__ import annotations
@@ -40,8 +40,7 @@ from learner.training.device import CHECK, CPU, choose
 # off by about 100%.
 TOLERANCE = 0.2
 LARGE = {"name": "mlp", "options": {"hidden": [1570] * 5}}  # 10 million parameters
-# For each trial in the laboratory, its name in the report and the settings that it adds to the
-# small job of `_job`.
+# The trials in the laboratory, each with the settings that it adds to `_job`.
 JOBS: dict[str, dict[str, Any]] = {
     "convolutions": {"model": {"name": "convnet"}},
     "many peers at once": {},
@@ -50,8 +49,7 @@ JOBS: dict[str, dict[str, Any]] = {
     "masked sums": {"privacy": {"secure_aggregation": True}},
 }
 SCRIPT = Path(__file__).with_name("gpu_script.py")
-# It leaves the algorithm to gossipd. Its plan is fixed, because a measured one would differ between
-# the devices.
+# The plan is fixed, because a measured one would differ between the devices.
 SCRIPT_JOB = {"model": {"name": "script"}, "partition": {"parts": 2}, "plan": {"bits": 2}}
 
 
@@ -91,7 +89,6 @@ def answer(question: TryGpu) -> Checked:
 
 
 def _machine(device: torch.device) -> list[str]:
-    """Return the first lines of the report: the software's versions and the GPU's name."""
     # PyTorch's backend for Apple GPUs has no `get_device_name`.
     name_of = getattr(torch.get_device_module(device), "get_device_name", None)
     return [
@@ -109,7 +106,7 @@ def _job(table: dict[str, Any]) -> Job:
 
 
 def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
-    """Compare a model's change on the GPU with that on the CPU. Raises WrongResult."""
+    """Describe the relative difference. Raises WrongResult if it exceeds TOLERANCE or is NaN."""
     difference = float((on_gpu - on_cpu).norm() / on_cpu.norm())
     text = f"differs from the CPU by {difference:.2%}"
     if not difference <= TOLERANCE:
@@ -118,8 +115,8 @@ def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
 
 
 def _script(device: torch.device) -> str:
-    """Train a script in each way of `gossipd local --compare`, and compare each way's model with
-    the CPU's. Raises WrongResult, LearnerError.
+    """Train SCRIPT in each way of `gossipd local --compare`, such as alone or pooled. Its metrics
+    are the changes of some outputs, and must be close to the CPU's.
     """
     on_gpu = _ways_on(device)
     on_cpu = _ways_on(CPU)
@@ -138,9 +135,9 @@ def _script(device: torch.device) -> str:
 
 
 def _ways_on(device: torch.device) -> dict[str, Result]:
-    """Return the script's results by way. Raises WrongResult, LearnerError."""
     with tempfile.TemporaryDirectory() as folder:
-        # In its own place, the modules beside the script would hide installed ones.
+        # Python looks for imports in a script's folder first. Run a copy, so that the learner's
+        # modules do not hide installed ones of the same name.
         file = shutil.copy(SCRIPT, folder)
         request = Request(str(file), (str(device),), config={}, job=SCRIPT_JOB, seeds=(0,))
         results = list(comparison.compare(request, lambda progress: None))
@@ -151,16 +148,13 @@ def _ways_on(device: torch.device) -> dict[str, Result]:
 
 
 def _in_laboratory(table: dict[str, Any], device: torch.device) -> str:
-    """Simulate the job with the settings `table` on the GPU and on the CPU, and compare how the
-    models have changed. Return the text for the report. Raises WrongResult.
-    """
+    """Simulate a job on the GPU and on the CPU, and compare how the models have changed."""
     job = _job(table)
     changes = []
     for where in (device, CPU):
         outcome = lab.run(job, device=str(where), snapshots=job.training.rounds)
         if outcome.error:
             raise WrongResult(f"on {where}, {outcome.error}")
-        # The models after the last round, minus the models before the first round.
         changes.append(outcome.snapshots[-1].mixed - outcome.snapshots[0].start)
     return _compare(*changes)
 
@@ -183,8 +177,7 @@ def _private_step(device: torch.device) -> str:
     # clip / batch_size. Rescale the noise, so that 1 is expected.
     noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
     text = f"the noise has {float(noise.std()):.1%} of its size"
-    # The standard deviation of k normal values has the standard error 1 / sqrt(2k). Allow 7
-    # standard errors. With `not … <`, NaN fails too.
+    # The standard deviation of k normal values has the standard error 1 / sqrt(2k). NaN fails too.
     if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:
         raise WrongResult(text)
     return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
@@ -201,15 +194,13 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
         backend.reset_peak_memory_stats(device)
         earlier_bytes = backend.memory_allocated(device)
     with tempfile.TemporaryDirectory() as folder:
-        # The arguments after the job: source and data_dir are empty (use the job's data), part is
-        # 0, the checkpoints go to `folder`, resume is True, and threads is 0 (all cores).
+        # The arguments are job, source, data_dir, part, checkpoint_dir, resume and threads.
         configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
         session = Session(configure(device=str(device)), lambda working: None)
         empty = bytearray()
         for number in range(1, job.training.rounds + 1):
             done, model = session.run_local(messages.RunLocal(number), empty)
-            # Average with one simulated neighbour, which has sent this peer's own message. Both
-            # have the mixing weight 0.5.
+            # This peer's own message stands in for a neighbour's. Both have the weight 0.5.
             session.mix(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(model))
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
@@ -224,6 +215,5 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
     text = f"{done.seconds:.2f} s for a round of {done.steps} steps"
     if counts_memory:
         peak_bytes = backend.max_memory_allocated(device) - earlier_bytes
-        # `model` is the bytes of a message, so this gives the peak memory in multiples of its size.
         text += f"; memory for {peak_bytes / len(model):.2f} models of {len(model) / 1e6:.0f} MB"
     return text

@@ -1,4 +1,4 @@
-"""Loading torchvision, also where it does not fit the installed torch."""
+"""Imports torchvision, which can fail if it does not fit the installed torch."""
 
 from __future__ import annotations
 

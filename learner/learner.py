@@ -6,8 +6,8 @@ study's statistics go to `learner.study`.
 Rules kept here:
 - no process and no socket: `Learner.answer` takes a command and returns a reply, so that the worker
   process and the tests use the same object;
-- long work pauses between batches. During a pause, only the commands in LOOKS are answered, which
-  do not change the round's state.
+- long work pauses between batches. During a pause, only the commands in `messages.LOOKS` are
+  answered, which do not change the round's state.
 """
 
 from __future__ import annotations
@@ -59,13 +59,13 @@ class Learner:
 
     def __init__(self) -> None:
         self._session: Session | None = None
-        self._training: Training | None = None  # a study's access to the job's rows and session
+        self._training: Training | None = None
         self._study: Study | None = None
         self.pool = Pool()
-        """The memory for this peer's messages. It is used again while the pool is open."""
-        self._is_paused = False  # whether long work has paused, and is waiting to continue
+        """The shared memory for this peer's messages."""
+        self._is_paused = False
         self.pause: Pause | None = None
-        """Called between two batches of long work; it may call `answer` with a command in LOOKS."""
+        """The worker's function that runs during a pause. It may call `answer`."""
 
     @property
     def idle_sources(self) -> dict[Any, Callable[[], None]]:
@@ -80,7 +80,7 @@ class Learner:
             self._session.close()
 
     def answer(self, command: messages.Message, payload: Received) -> Answer:
-        """The reply to `command` and its payload. A failed command gives `Failed`, no exception."""
+        """Return the reply and its payload. A failed command gives `Failed`, not an exception."""
         return reply_to(command, payload, self._carry_out)
 
     def _carry_out(self, command: messages.Message, payload: Received) -> Answer:

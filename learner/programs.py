@@ -71,7 +71,7 @@ class Call:
 def ask(
     question: Question[Answer], *, reach: Reach | None = None, nice: int | None = None
 ) -> Answer:
-    """Wait for the answer. Raises ProgramFailed, OSError."""
+    """Start a child, and wait for its answer. Raises ProgramFailed, OSError."""
     with (
         prepared(question, reach=reach, nice=nice) as call,
         channels.passing_files(question.descriptors, call.environment) as options,
@@ -90,8 +90,8 @@ def ask(
 def prepared(
     question: Question[Any], *, reach: Reach | None = None, nice: int | None = None
 ) -> Iterator[Call]:
-    """Yield the command line for a question. A sandboxed child's temporary home folder exists until
-    the block ends. `nice` lowers the child's priority. Raises OSError.
+    """Yield the `Call` for a question. A sandboxed child's temporary home folder exists until the
+    block ends. Raises OSError.
     """
     arguments = [question.answered_by] + ([] if nice is None else [str(nice)])
     with with_home(reach) as confined:
@@ -139,9 +139,7 @@ def function_named(name: str) -> Callable[[Any], object]:
 
 
 def reply(function: Callable[[Any], object], asked: bytes) -> bytes:
-    """Call the function with the encoded question, and return the JSON that the child prints. An
-    exception that is not caught here is a bug.
-    """
+    """Call the function with the encoded question, and return the JSON that the child prints."""
     question = msgspec.convert(json.loads(asked), get_type_hints(function)["question"])
     try:
         with explaining_gpu_memory(WITHOUT_GPU):
@@ -160,7 +158,7 @@ def main(name: str, nice: str = "") -> None:
     with open(os.dup(sys.stdout.fileno()), "wb") as answers:
         os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
         sys.stdout = sys.stderr
-        gc.disable()  # as in `learner.worker`: what the imports create stays until the end
+        gc.disable()  # speeds up the imports, whose objects are never garbage
         function = function_named(name)
         gc.freeze()
         gc.enable()

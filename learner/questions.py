@@ -1,8 +1,8 @@
 """The questions that the daemon and the command line ask a child process (`learner.programs`).
 
-A new program is a question here, and a function that takes it and returns its answer. Questions and
-answers are written as JSON, so paths are texts, and a job is its canonical JSON. Answers that go
-unchanged to the owner, as results of the control API or with --json, are dictionaries.
+To add one, write a class here, and a function that takes it and returns the answer. Questions and
+answers travel as JSON, so paths are strings, and a job is its canonical JSON. An answer that goes
+unchanged to the owner, through the control API or --json, is a dictionary (`Table`).
 """
 
 from __future__ import annotations
@@ -101,8 +101,8 @@ class SavedModel(Question[Table]):
     source: str = ""  # this peer's data source, or '' for the job's
     data_dir: str = ""  # where torchvision finds or stores data sets
     own: Table = field(default_factory=dict)  # the owner's settings for the table
-    # If the job does not record which version of the preparation it used: the message to
-    # fail with if the version matters. Otherwise ''.
+    # An error message, set only if the run's version of the preparation is unknown. The child fails
+    # with it if that version matters for these data.
     unknown_preparation: str = ""
     bases: str = ""  # the folder of bases
 
@@ -134,7 +134,7 @@ class RepairCheckpoint(Question[bool]):
 
 @dataclass(frozen=True)
 class DrawLandscape(Question[Table]):
-    """Draw the loss around the models in `folder` into `picture`. The answer has the cost."""
+    """Draw the loss around the models in `folder` into the file `picture`."""
 
     answered_by = "learner.experiments.live:answer"
 
@@ -157,7 +157,9 @@ class SpentEpsilon(Question[list[float]]):
 
 @dataclass(frozen=True)
 class AffordableRounds(Question[list[tuple[float, int]]]):
-    """For some noise multipliers, how many rounds of `steps` steps stay within the budget."""
+    """Compute how many rounds of `steps` steps stay within the budget. The answer has pairs of a
+    noise multiplier and its rounds.
+    """
 
     answered_by = "learner.privacy.report:affordable_rounds"
 

@@ -31,9 +31,7 @@ def reply_to(
     payload: Received,
     carry_out: Callable[[messages.Message, Received], Answer],
 ) -> Answer:
-    """Carry out a command and return its reply with the payload. If that raises an exception,
-    return a `Failed` reply instead.
-    """
+    """Carry out a command, and return the reply and its payload."""
     try:
         with explaining_gpu_memory(LESS_MEMORY):
             return carry_out(command, payload)

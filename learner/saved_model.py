@@ -1,9 +1,7 @@
 """Exports or evaluates the model of a stored run, in a child process without a running learner.
 
-The answer has `path` and `size_bytes` of the exported file, or the figures of the evaluation.
-
-In a checkpoint's meaning (`learner.session.files`), the key FREEZING has the version of the rule
-that chose the frozen layers.
+A checkpoint's *meaning* is the metadata that describe the model's inputs and outputs
+(`learner.session.files`).
 
 Rules kept here:
 - the newest intact checkpoint counts, and nothing in the run's folder changes;
@@ -65,7 +63,6 @@ def answer(question: SavedModel) -> dict[str, Any]:
 
 
 def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
-    """Write the checkpoint's model and its meaning to the file `question.export`."""
     folder = Path(question.folder)
     if job.trains_script:
         meaning = saved.meaning
@@ -73,9 +70,10 @@ def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]
     else:
         meaning = _stored_meaning(job, saved) or _meaning_from_data(job, saved, question)
         module = _model(job, saved, meaning, question.bases)
+    # FREEZING is the version of the rule that chose the frozen layers, which only `_model` needs.
     meaning = {key: value for key, value in meaning.items() if key != FREEZING}
     columns = {"columns": job.data.columns} if job.data.columns else {}
-    # Earlier releases did not record whether it is the last model.
+    # "which" tells a run's last model from its best one. Earlier releases did not record it.
     if "run" in meaning or not meaning:
         meaning = meaning | {"which": LAST}
     size = checkpoint.export(Path(question.export), module, {**meaning, **columns})
@@ -86,7 +84,7 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
     """Evaluate the checkpoint's model on this peer's held-out records."""
     held_out = _data(job, question)
     module = _model(job, saved, meaning_of(job, held_out), question.bases)
-    # A model with an intercept for each site predicts for the site of its stored figures.
+    # If the model has an intercept for each site, use that of the site that has evaluated it.
     at_site(module, saved.meaning.get("figures_at", ""))
     if not len(held_out.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
@@ -110,9 +108,8 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
 
 
 def _check_preparation(job: Job, question: SavedModel) -> None:
-    """Handle a job that did not record its version of the preparation. If the version matters for
-    these data, raise LearnerError with the text `question.unknown_preparation`. If the data are
-    gone, the checkpoint's description is trusted.
+    """Raise LearnerError if the unknown version of the preparation matters for these data. If the
+    data cannot be loaded, the checkpoint's meaning is trusted.
     """
     try:
         depends = _data(job, question).depends_on_preparation
@@ -123,8 +120,8 @@ def _check_preparation(job: Job, question: SavedModel) -> None:
 
 
 def _stored_meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
-    """Return the checkpoint's meaning. One release wrongly recorded its own version of the
-    preparation for older models, which is corrected here to the first version, AS_STORED.
+    """Return the checkpoint's meaning. If the job uses the first version of the preparation,
+    AS_STORED, correct the meaning: one release wrongly wrote its own, newer version there.
     """
     if saved.meaning and job.data.preparation == AS_STORED:
         return saved.meaning | {"preparation": AS_STORED, "have_pixels": False}
@@ -132,7 +129,6 @@ def _stored_meaning(job: Job, saved: Checkpoint) -> dict[str, Any]:
 
 
 def _meaning_from_data(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
-    """Rebuild the meaning for a checkpoint of an earlier release, which stored none."""
     return meaning_of(job, _data(job, question)) | origin(
         job,
         run=Path(question.folder).name,

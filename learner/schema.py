@@ -1,13 +1,11 @@
 """Parse a TOML or JSON table into a frozen dataclass, strictly, and report every mistake at once.
 
-Such a table is a dictionary, and a *section* is one within another. A dataclass declares its fields
+Such a table is a dictionary, and a *section* is a nested table. A dataclass declares its fields
 with `setting`, `section` and `found`, and `parse` builds it from a table. `as_table` and
 `commented_toml` go the other way.
 
 Rules kept here:
 - the dataclass is the schema: types, defaults, choices and bounds are read from its fields;
-- unknown keys, wrong types and values out of bounds are collected and raised together;
-- each problem names the file and the key, says what is wrong and what would be right;
 - no I/O.
 """
 
@@ -45,8 +43,7 @@ class Problem:
 
 
 class SchemaError(ValueError):
-    """A table that does not match its schema; `problems` lists the mistakes found, and says
-    so if there are more than MAX_PROBLEMS."""
+    """A table does not match its schema."""
 
     def __init__(self, problems: list[Problem]) -> None:
         if len(problems) > MAX_PROBLEMS:
@@ -63,9 +60,9 @@ class Declared:
     section: str  # '' for a key at the top level
     key: str
     default: Any
-    since: int  # the protocol version that added the setting
-    values_since: Mapping[Any, int]  # the protocol versions that added single values
-    continues: bool  # whether training continues when only such settings change
+    since: int
+    values_since: Mapping[Any, int]
+    continues: bool
 
     @property
     def name(self) -> str:
@@ -93,13 +90,14 @@ def setting(
 
     - `help` is shown by `gossipd init` and in the docs.
     - `choices` limits a string, or each string of a list.
-    - `also` allows further strings: it has their form, for people, and a function that tests them.
+    - `also` allows strings beside `choices`. It is a description of them for error messages, and a
+      function that tests a string.
     - `minimum` and `maximum` bound a number, both inclusive.
 
     The remaining arguments are for the settings of a job:
     - `since` is the protocol version that added the setting. It shows whether an older peer can
-      read a job that uses the setting. It is 0 if the first release had the setting. Later settings
-      up to version 12 all have 12.
+      read a job that uses the setting. It is 0 if the first release had the setting, and 12 for
+      all others that were added up to version 12.
     - `values_since` has the same for single values, such as a new entry of `choices`.
     - `continues`: if a new job differs from the previous job only in such settings, it continues
       that job's training.
@@ -114,9 +112,7 @@ def setting(
 
 
 def found(default: T) -> T:
-    """Declare a field that no table can set. The program fills it in, from where the table was
-    found.
-    """
+    """Declare a field that the program fills in, and no table can set. Equality ignores it."""
     return dataclasses.field(default=default, compare=False, metadata={"is_found": True})
 
 
@@ -135,8 +131,8 @@ def parse(
     """Build `cls` from `table`.
 
     `check(value, source)` finds mistakes that involve several fields. It also runs when fields were
-    wrong, with their defaults in place, so that all mistakes are reported at once. Raises
-    SchemaError with every problem found; `source` names the file in each of them.
+    wrong; those of a wrong type then have their defaults. Raises SchemaError, whose problems name
+    the file as `source`.
     """
     problems: list[Problem] = []
     value = _parse_table(cls, table, source, "", problems)
@@ -273,8 +269,6 @@ def _parse_table(
             else:
                 problems.append(Problem(source, name, "must be a table", f"write [{name}]"))
         else:
-            # A value of the wrong type adds a problem and is not stored, so the field keeps its
-            # default.
             earlier_problem_count = len(problems)
             value = _convert(hints[key], raw, source, name, problems)
             if len(problems) == earlier_problem_count:

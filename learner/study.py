@@ -36,8 +36,8 @@ class Study(Protocol):
 
 
 def load_study(training: Training | None = None) -> Study:
-    """Import the study package, and create this site's handler of study commands. For a job without
-    a model, `training` is None, and the first command must be `ReadRows`.
+    """Create this site's `Study`. For a job without a model, `training` is None, and the first
+    command must be `ReadRows`.
     """
     study: Study = pkgutil.resolve_name(STUDY_COMMANDS)(training)
     return study

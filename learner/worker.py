@@ -6,7 +6,7 @@ tensors, or training. Only training imports PyTorch.
 Rules kept here:
 - blocking I/O: receive a command on the inherited socket, send exactly one reply;
 - between two batches of long work it sends `Working` and answers other commands until it receives
-  `GoOn`. While it waits for a script, a new `Configure` replaces that work;
+  `GoOn`;
 - it never outlives its daemon: it exits with 0 when the channel closes, and with 3 when a thread
   sees that the parent process died (a long step does not read the channel);
 - it logs to standard error, and ignores Ctrl-C, SIGHUP and SIGTERM: the daemon stops it.
@@ -38,7 +38,11 @@ EXIT_ORPHANED = 3
 
 
 class _Replaced(BaseException):
-    """Ends a command without a reply, and carries the next one. It is no error."""
+    """Abandons a command that waits for a script, because a new `Configure` has arrived.
+
+    It carries that `Configure`, and the abandoned command gets no reply. It is not an `Exception`,
+    which `Learner.answer` would turn into a `Failed` reply.
+    """
 
 
 def main() -> int:
@@ -64,9 +68,7 @@ def main() -> int:
 
 
 def _serve_statistics(channel: Channel) -> None:
-    """Serve a job that only computes statistics. It needs no PyTorch, whose import takes longer
-    than most statistics.
-    """
+    """Serve a job without a model. Importing PyTorch would take longer than most statistics."""
     from learner.replies import reply_to
     from learner.study import load_study
 
@@ -77,7 +79,7 @@ def _serve_statistics(channel: Channel) -> None:
 
 
 def _serve_averages(channel: Channel) -> None:
-    """Serve the API's `average`, which averages plain tensors and needs no PyTorch either."""
+    """Serve the API's method `average`."""
     from learner.replies import reply_to
     from learner.sums import means
 
@@ -88,7 +90,7 @@ def _serve_averages(channel: Channel) -> None:
 
 
 def _refuse_all(channel: Channel, failure: Failed) -> None:
-    """Give one answer to every command, so that the owner reads it in the daemon's status."""
+    """Answer every command with `failure`, which the owner then sees in the daemon's status."""
     with contextlib.suppress(ChannelClosed):
         while True:
             channel.receive()
@@ -114,7 +116,6 @@ def serve(channel: Channel, learner: Learner) -> None:
     """Answer commands one after the other until the daemon closes the channel."""
 
     def pause(working: Working) -> None:
-        """Report the progress of long work, and answer other commands until it may go on."""
         channel.send(working)
         answer_until_go_on(is_replaceable=bool(working.no_script))
 
@@ -163,7 +164,6 @@ def serve(channel: Channel, learner: Learner) -> None:
 
 
 def _watch_parent(parent: int) -> None:
-    """Exit when the daemon has died."""
     processes.wait_for_parent(parent)
     os._exit(EXIT_ORPHANED)
 
