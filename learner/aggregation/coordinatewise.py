@@ -77,14 +77,14 @@ class Meamed(Aggregator):
         """
         f = self.f
         count = len(rows)
-        nearest = len(rows) - self.f
+        kept_count = len(rows) - self.f
         median = torch.empty_like(rows[0])
         _mean_of_rows(rows[(count - 1) // 2 : count // 2 + 1], median)
-        _mean_of_rows(rows[f:nearest], out)
-        out.mul_((nearest - f) / nearest)
-        for low, high in zip(rows[:f], rows[nearest:], strict=True):
+        _mean_of_rows(rows[f:kept_count], out)
+        out.mul_((kept_count - f) / kept_count)
+        for low, high in zip(rows[:f], rows[kept_count:], strict=True):
             nearer = torch.where(high - median < median - low, high, low)
-            out.add_(nearer, alpha=1 / nearest)
+            out.add_(nearer, alpha=1 / kept_count)
 
 
 def _mean_of_rows(rows: list[Tensor], out: Tensor) -> None:

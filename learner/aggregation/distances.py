@@ -43,14 +43,14 @@ class Gram:
 
 def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     """The Gram matrix of finite rows [n, d]; a `point` [d] is added as the last row."""
-    rows = len(vectors)
+    row_count = len(vectors)
     reference = 0
     # A good reference is known only from the distances. So try row 0. If that is far from the
     # central row, which has the smallest median distance to the rows, compute again from there.
-    for _ in range(rows):
+    for _ in range(row_count):
         products = _products(vectors, point, reference)
         squares = _squares(products)
-        median_squares = squares[:rows, :rows].median(1).values
+        median_squares = squares[:row_count, :row_count].median(1).values
         centre = int(median_squares.argmin())
         if squares[reference, centre] <= RESOLUTION * median_squares[centre]:
             break
@@ -62,7 +62,7 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
     """⟨x_i − x_reference, direction⟩ for every i: float64 [n]."""
     products = torch.zeros(len(vectors), dtype=torch.float64)
     with one_thread():
-        for columns, chunk in _doubles(vectors, None, reference):
+        for columns, chunk in _float64_chunks(vectors, None, reference):
             products += chunk @ direction[columns].double()
     return products
 
@@ -139,10 +139,10 @@ def one_thread() -> Iterator[None]:
 
 
 def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
-    rows = len(vectors) if point is None else len(vectors) + 1
-    products = torch.zeros(rows, rows, dtype=torch.float64)
+    row_count = len(vectors) if point is None else len(vectors) + 1
+    products = torch.zeros(row_count, row_count, dtype=torch.float64)
     with one_thread():
-        for _, chunk in _doubles(vectors, point, reference):
+        for _, chunk in _float64_chunks(vectors, point, reference):
             products.addmm_(chunk, chunk.T)
     return products
 
@@ -156,20 +156,20 @@ def _squares(products: Tensor) -> Tensor:
     return squares
 
 
-def _doubles(
+def _float64_chunks(
     vectors: Tensor, point: Tensor | None, reference: int
 ) -> Iterator[tuple[slice, Tensor]]:
     """Chunks of columns as float64 [n, ≤ CHUNK_COLUMNS], minus the reference row. All chunks share
     one buffer."""
-    rows = len(vectors)
-    values = vectors.shape[1]
-    step = min(values, CHUNK_COLUMNS)
-    buffer = torch.empty(rows if point is None else rows + 1, step, dtype=torch.float64)
-    for start in range(0, values, max(1, step)):
-        columns = slice(start, min(start + step, values))
+    row_count = len(vectors)
+    column_count = vectors.shape[1]
+    step = min(column_count, CHUNK_COLUMNS)
+    buffer = torch.empty(row_count if point is None else row_count + 1, step, dtype=torch.float64)
+    for start in range(0, column_count, max(1, step)):
+        columns = slice(start, min(start + step, column_count))
         chunk = buffer[:, : columns.stop - start]
-        chunk[:rows] = vectors[:, columns]
+        chunk[:row_count] = vectors[:, columns]
         if point is not None:
-            chunk[rows] = point[columns]
+            chunk[row_count] = point[columns]
         chunk -= chunk[reference].clone()
         yield columns, chunk

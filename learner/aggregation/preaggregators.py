@@ -93,8 +93,8 @@ class ARC(Aggregator):
             )
         lengths = norms(vectors)
         # In floating point, as ByzFL does it: rounding may turn a whole k into k − 1.
-        cut = int(2 * self.f / count * (count - self.f))
-        return _clip(vectors, lengths, float(lengths.sort().values[count - cut - 1]))
+        clipped_count = int(2 * self.f / count * (count - self.f))
+        return _clip(vectors, lengths, float(lengths.sort().values[count - clipped_count - 1]))
 
 
 def _clip(vectors: Tensor, lengths: Tensor, longest: float) -> Tensor:

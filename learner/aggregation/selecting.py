@@ -169,7 +169,7 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
     """Return whether removing at most `budget` rows from `alive` can leave no far pair."""
     # A row's degree is the number of rows that are far from it. Each far pair is counted at both of
     # its rows, so there are sum(degrees) / 2 pairs.
-    degrees = [(far[row] & alive).bit_count() for row in _members(alive)]
+    degrees = [(far[row] & alive).bit_count() for row in _rows_in(alive)]
     max_degree = max(degrees, default=0)
     # Two cases need no search. If no degree exceeds 1, each pair needs its own removal. And one
     # removal resolves at most `max_degree` pairs, so with more than budget · max_degree pairs, the
@@ -177,7 +177,7 @@ def coverable(far: list[int], alive: int, budget: int) -> bool:
     if max_degree <= 1 or sum(degrees) > 2 * budget * max_degree:
         return sum(degrees) <= 2 * budget
     # Take the row with the most far pairs. Either it is removed, or all rows far from it are.
-    row = next(row for row in _members(alive) if (far[row] & alive).bit_count() == max_degree)
+    row = next(row for row in _rows_in(alive) if (far[row] & alive).bit_count() == max_degree)
     if coverable(far, alive & ~(1 << row), budget - 1):
         return True
     return max_degree <= budget and coverable(
@@ -228,13 +228,13 @@ def _far_sets(squares: Tensor, limit: float) -> list[int]:
     ]
 
 
-def _first_close_subset(far: list[int], rows: int, f: int) -> list[int]:
+def _first_close_subset(far: list[int], row_count: int, f: int) -> list[int]:
     """The lexicographically first n − f rows of which no two are far apart. They must exist."""
     # Go through the rows in order. Keeping a row means removing all rows that are far from it. Keep
     # the row if a solution still exists after that; otherwise remove it.
-    alive = (1 << rows) - 1
+    alive = (1 << row_count) - 1
     budget = f
-    for row in range(rows):
+    for row in range(row_count):
         if alive >> row & 1:
             alive_if_kept = alive & ~far[row]
             cost = (alive & far[row]).bit_count()
@@ -244,25 +244,25 @@ def _first_close_subset(far: list[int], rows: int, f: int) -> list[int]:
             else:
                 alive = alive & ~(1 << row)
                 budget = budget - 1
-    return list(islice(_members(alive), rows - f))
+    return list(islice(_rows_in(alive), row_count - f))
 
 
-def _close_subsets(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
+def _close_subsets(far: list[int], row_count: int, f: int) -> Iterator[list[int]]:
     """All subsets of n − f rows of which no two are far apart, in lexicographic order."""
 
     def extend(chosen: list[int], start: int, excluded: int) -> Iterator[list[int]]:
         """Yield all ways to complete `chosen` with rows from `start` on. `excluded` is the set of
         rows that are far from a chosen row.
         """
-        missing = rows - f - len(chosen)
+        missing = row_count - f - len(chosen)
         if not missing:
             yield chosen
             return
-        for row in range(start, rows - missing + 1):
+        for row in range(start, row_count - missing + 1):
             if not excluded >> row & 1:
                 # The rows after this one that could still be chosen with it. The shift drops the
                 # rows up to `row`, and the mask drops the bits beyond the last row.
-                mask = (1 << (rows - row - 1)) - 1
+                mask = (1 << (row_count - row - 1)) - 1
                 later_candidates = ((~excluded & ~far[row]) >> (row + 1)) & mask
                 if later_candidates.bit_count() >= missing - 1:
                     yield from extend([*chosen, row], row + 1, excluded | far[row])
@@ -270,7 +270,7 @@ def _close_subsets(far: list[int], rows: int, f: int) -> Iterator[list[int]]:
     return extend([], 0, 0)
 
 
-def _members(rows: int) -> Iterator[int]:
+def _rows_in(rows: int) -> Iterator[int]:
     """Yield the indices of the bits that are set."""
     while rows:
         lowest = rows & -rows  # only the lowest bit that is set
