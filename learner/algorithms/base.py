@@ -292,12 +292,12 @@ class Algorithm(abc.ABC):
         is_partial_copy_enough = self.only_averages and (mixes or failed_local_keeps_models)
         if not is_partial_copy_enough:
             return partial(self.restore, self.state())
-        part = take_to_cpu(self.x, self.exchanged_ranges) if mixes else None
+        saved_values = take_to_cpu(self.x, self.exchanged_ranges) if mixes else None
 
         def undo() -> None:
             self.memory = memory
-            if part is not None:
-                self.trainer.put(part, self.exchanged_ranges)
+            if saved_values is not None:
+                self.trainer.put(saved_values, self.exchanged_ranges)
 
         return undo
 

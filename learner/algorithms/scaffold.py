@@ -307,10 +307,10 @@ class ScaffoldRound(Round):
         memory = algorithm.memory
         trainer = algorithm.trainer
         has_tracker = memory.get("has_tracker", torch.zeros(len(trainer), 1)).cpu()
-        share = passes.scalar(HAS_GRADIENT)
+        tracker_share = passes.scalar(HAS_GRADIENT)
         mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
-        has_partner = self._has_partner(passes, mean_gradient, share)
+        has_partner = self._has_partner(passes, mean_gradient, tracker_share)
         is_used = is_plausible & has_partner
         verdict = judge_model(
             memory,
@@ -332,11 +332,11 @@ class ScaffoldRound(Round):
         vectors = Vectors(
             memory["start"].cpu(), self._gradient(), mean_tracker=mean_tracker, **history
         )
-        gains = passes.update(vectors, share * corrects, is_capped=not is_sgd)
+        gains = passes.update(vectors, tracker_share * corrects, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
         # True if this peer has a tracker (1), but a partner has none (the share is below 1).
-        is_incomplete = bool(has_tracker[0] > share[0] + SHARE_ERROR)
+        is_incomplete = bool(has_tracker[0] > tracker_share[0] + SHARE_ERROR)
         algorithm.incomplete_rounds = algorithm.incomplete_rounds + 1 if is_incomplete else 0
         algorithm.memory = without(memory, *OF_THE_MESSAGE) | history | verdict.memory
         algorithm.memory["beta"] = beta.to(history["momentum"].dtype)
@@ -358,13 +358,13 @@ class ScaffoldRound(Round):
         geometric_norm = (passes.scalar(LOG_NORM) / (tracker_share + TINY)).exp()
         return mean_tracker, norm <= MAX_JUMP * geometric_norm
 
-    def _has_partner(self, passes: Passes, mean_gradient: Tensor, share: Tensor) -> Tensor:
+    def _has_partner(self, passes: Passes, mean_gradient: Tensor, tracker_share: Tensor) -> Tensor:
         """Whether the mean has the tracker of another peer, [n, 1]. `mean_gradient` is a sample."""
         if passes.tracker_count is not None:
             return torch.tensor([[passes.tracker_count > 1]])
         # Without a partner, the mean is just the own tracker times its mixing weight.
         own = KEPT * sample_of(self._history()["correction"]) + sample_of(self._gradient())
-        change = (mean_gradient - share * own).norm(dim=1, keepdim=True)
+        change = (mean_gradient - tracker_share * own).norm(dim=1, keepdim=True)
         has_partner: Tensor = change > ALONE * mean_gradient.norm(dim=1, keepdim=True)
         return has_partner
 
