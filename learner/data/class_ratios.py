@@ -50,12 +50,12 @@ def allocate(
     """
     proportions, size_fractions = _request(len(available), ratios, fractions)
     for sizes in _sizes([fraction * sum(available) for fraction in size_fractions], sum(available)):
-        unrounded_counts = [
+        exact = [
             [size * proportion for proportion in row]
             for size, row in zip(sizes, proportions, strict=True)
         ]
-        if not _exceeded(unrounded_counts, available):
-            return _rounded(unrounded_counts, sizes, available)
+        if not _exceeded(exact, available):
+            return _rounded(exact, sizes, available)
     raise _too_few(proportions, size_fractions, available)
 
 
@@ -66,7 +66,7 @@ def allocate_overlapping(
 
     Raises LearnerError (data) if a class has no ratio, or is requested and has no sample.
     """
-    proportions, requested = _request(len(available), ratios, fractions)
+    proportions, size_fractions = _request(len(available), ratios, fractions)
     for label, count in enumerate(available):
         if not count and any(row[label] for row in proportions):
             raise LearnerError(
@@ -74,7 +74,7 @@ def allocate_overlapping(
                 f"partition.ratios requests class {label}, which has no training samples; give it"
                 " the ratio 0 in every part",
             )
-    sizes = [int(fraction * sum(available) + TOLERANCE) for fraction in requested]
+    sizes = [int(fraction * sum(available) + TOLERANCE) for fraction in size_fractions]
     exact = [
         [size * proportion for proportion in row]
         for size, row in zip(sizes, proportions, strict=True)
@@ -93,8 +93,8 @@ def _request(
             f"the data has {classes} classes, but a row of partition.ratios has"
             f" {len(ratios[0])} numbers; give one per class, 0 for none",
         )
-    requested = [_decimal(f) for f in fractions] or [Fraction(1, len(ratios))] * len(ratios)
-    return [_normalised(row) for row in ratios], requested
+    size_fractions = [_decimal(f) for f in fractions] or [Fraction(1, len(ratios))] * len(ratios)
+    return [_normalised(row) for row in ratios], size_fractions
 
 
 def _decimal(value: float) -> Fraction:
@@ -125,10 +125,10 @@ def _sizes(wanted: list[Fraction], samples: int) -> Iterator[list[int]]:
 
 def _exceeded(exact: Rows, available: Sequence[int]) -> dict[int, Fraction]:
     """The classes with fewer samples than requested, and the requested number."""
-    wanted = [sum(column, Fraction()) for column in zip(*exact, strict=True)]
+    totals = [sum(column, Fraction()) for column in zip(*exact, strict=True)]
     return {
         label: needed
-        for label, (needed, count) in enumerate(zip(wanted, available, strict=True))
+        for label, (needed, count) in enumerate(zip(totals, available, strict=True))
         if needed > count + SAMPLE_TOLERANCE
     }
 
@@ -185,11 +185,11 @@ def _path_to_room(
 
 
 def _too_few(
-    proportions: Rows, requested: list[Fraction], available: Sequence[int]
+    proportions: Rows, size_fractions: list[Fraction], available: Sequence[int]
 ) -> LearnerError:
     """Build the error for an exceeded class, with the largest fractions that would fit."""
     samples = sum(available)
-    wanted = [fraction * samples for fraction in requested]
+    wanted = [fraction * samples for fraction in size_fractions]
     # TOLERANCE may round a size up. Use the larger number, so that a class that was exceeded in
     # `allocate` is exceeded here too.
     sizes = [max(size, Fraction(int(size + TOLERANCE))) for size in wanted]
@@ -207,8 +207,8 @@ def _too_few(
     if scale == 0:
         absent = next(label for label in scarce_classes if not available[label])
         advice = f"give class {absent} the ratio 0 in every part"
-    elif len(requested) <= SHOWN_FRACTIONS:
-        largest = ", ".join(_rounded_down(fraction * scale) for fraction in requested)
+    elif len(size_fractions) <= SHOWN_FRACTIONS:
+        largest = ", ".join(_rounded_down(fraction * scale) for fraction in size_fractions)
         advice = f"with these ratios use at most partition.fractions = [{largest}]"
     else:
         advice = f"with these ratios multiply the fractions by at most {_rounded_down(scale)}"

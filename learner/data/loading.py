@@ -168,7 +168,9 @@ def _wanted(
     return Wanted(strata, is_test, holdout, most, seed, by_record)
 
 
-def _sides(sample_sets: Sequence[SampleSet], sides: Sides) -> tuple[Inputs, Tensor, Inputs, Tensor]:
+def _samples_by_side(
+    sample_sets: Sequence[SampleSet], sides: Sides
+) -> tuple[Inputs, Tensor, Inputs, Tensor]:
     """Select the training inputs and targets, and the held-out inputs and targets."""
 
     def only(sample_set: SampleSet, chosen: digests.Mask) -> SampleSet:
@@ -220,7 +222,7 @@ def _dataset(
     seed: int,
 ) -> Dataset:
     """Build the data set; `names` are the classes. Raises LearnerError (data)."""
-    x, y, x_test, y_test = _sides(sample_sets, sides)
+    x, y, x_test, y_test = _samples_by_side(sample_sets, sides)
     if x.shape[1:] != x_test.shape[1:]:
         raise LearnerError(
             "data",

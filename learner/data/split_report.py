@@ -111,8 +111,8 @@ class SplitReport:
 
     def __str__(self) -> str:
         """A text table with one row per part, without a final newline."""
-        few = self.counts.shape[1] <= LISTED_CLASSES
-        rows = list(self._full_rows() if few else self._short_rows())
+        has_few_classes = self.counts.shape[1] <= LISTED_CLASSES
+        rows = list(self._full_rows() if has_few_classes else self._short_rows())
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = (
             "  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True))
@@ -194,14 +194,14 @@ class SplitReport:
 
         classes = self.counts.shape[1]
         colours = colormaps["tab10" if classes <= 10 else "tab20"]
-        columns = numpy.vstack([self.counts, self.unused_by_class[None]])
-        columns = columns if self.unused else columns[:-1]
-        places = numpy.arange(len(columns)) + 1
-        bottom = numpy.zeros(len(columns), numpy.int64)
-        edge = {"edgecolor": "white", "linewidth": 0.6 if len(columns) <= 40 else 0.15}
+        bar_counts = numpy.vstack([self.counts, self.unused_by_class[None]])
+        bar_counts = bar_counts if self.unused else bar_counts[:-1]
+        places = numpy.arange(len(bar_counts)) + 1
+        bottom = numpy.zeros(len(bar_counts), numpy.int64)
+        edge = {"edgecolor": "white", "linewidth": 0.6 if len(bar_counts) <= 40 else 0.15}
         stacks = []
         for label in range(classes):
-            heights = columns[:, label]
+            heights = bar_counts[:, label]
             bars = axes.bar(places, heights, 0.86, bottom, color=colours(label), **edge)
             bottom += heights
             stacks.append(bars)
@@ -213,7 +213,7 @@ class SplitReport:
             bbox_to_anchor=(1.0, 0.5), fontsize="small",
         )  # fmt: skip
         axes.set_ylabel("samples")
-        axes.set_xlim(0.4, len(columns) + 0.6)
+        axes.set_xlim(0.4, len(bar_counts) + 0.6)
         axes.set_ylim(0, 1.03 * max(1, int(bottom.max())))
         axes.grid(axis="y", color="#e6e6e6")
         axes.set_axisbelow(True)
@@ -236,8 +236,8 @@ class SplitReport:
         ticks = list(range(step, parts + 1, step))
         ticks = [1, *ticks] if step > 2 else ticks
         names = [str(tick) for tick in ticks]
-        bars = self.counts.shape[1] <= LISTED_CLASSES
-        if self.unused and bars:
+        has_bars = self.counts.shape[1] <= LISTED_CLASSES
+        if self.unused and has_bars:
             ticks = [*ticks, parts + 1]
             names = [*names, "unused"]
         axes.set_xticks(ticks, names)

@@ -39,8 +39,8 @@ def have_pixels(values: Any, source: str) -> bool:
     x = _tensor(values, source, "x")
     if not _may_have_pixels(x):
         return False
-    is_whole = not x.is_floating_point() or bool((x == x.round()).all())
-    return is_whole and MAX_CODE < float(x.max()) <= 255 and float(x.min()) >= 0
+    are_integers = not x.is_floating_point() or bool((x == x.round()).all())
+    return are_integers and MAX_CODE < float(x.max()) <= 255 and float(x.min()) >= 0
 
 
 def refuse_deciding_image(values: Any, source: str) -> None:

@@ -280,15 +280,15 @@ def contents(path: Path, preparation: int = NEWEST, white: float = 0.0) -> Conte
         raise LearnerError("data", Message(f"{path}: there is no such folder", "check the path"))
     try:
         split_folders = tuple(folder for folder in _split_folders(path, preparation) if folder)
-        named = [_class_folders(folder, preparation) for folder in split_folders]
+        class_folders = [_class_folders(folder, preparation) for folder in split_folders]
     except PermissionError as error:
         raise LearnerError("data", FORBIDDEN.prefixed(f"{error.filename}: ")) from None
     # List all class folders in one call, and then sort the result by split folder and class again.
-    folders = [folder for classes in named for folder in classes.values()]
+    folders = [folder for classes in class_folders for folder in classes.values()]
     listing = listed(path, folders, preparation=preparation, white=white)
     of_folder = dict(zip(folders, listing.pictures, strict=True))
     images = tuple(
-        {name: of_folder[folder] for name, folder in classes.items()} for classes in named
+        {name: of_folder[folder] for name, folder in classes.items()} for classes in class_folders
     )
     return Contents(split_folders, images, listing.ids, listing.left_out)
 

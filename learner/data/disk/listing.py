@@ -140,14 +140,14 @@ def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message
     # A file with an unknown ending is a picture if its first bytes show a picture format.
     has_picture_ending = file.suffix.lower() in formats.SUFFIXES
     try:
-        form = formats.format_of(file)
+        file_format = formats.format_of(file)
         if not has_picture_ending and (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
             return reason
-        if not has_picture_ending and not form:
+        if not has_picture_ending and not file_format:
             return reasons.UNKNOWN
-        if form != formats.DICOM:
-            return _refusal(file, white, form)
-        formats.check_decoder(form)
+        if file_format != formats.DICOM:
+            return _refusal(file, white, file_format)
+        formats.check_decoder(file_format)
         ids[file] = dicom.ids_of(file)
     except PermissionError:
         return reasons.FORBIDDEN
@@ -158,9 +158,9 @@ def _why_unused(file: Path, white: float, ids: dict[Path, dicom.Ids]) -> Message
     return NO_MESSAGE
 
 
-def _refusal(file: Path, white: float, form: str = "") -> Message:
+def _refusal(file: Path, white: float, file_format: str = "") -> Message:
     """Return why a picture is refused, such as for having several pages, or NO_MESSAGE."""
-    if not form and file.suffix.lower() in ONE_PAGE:
+    if not file_format and file.suffix.lower() in ONE_PAGE:
         return NO_MESSAGE
     try:
         with opened(file, white=white):
@@ -176,14 +176,14 @@ def _why_unused_by_old_version(file: Path, advice: str) -> Message:
     if (reason := reasons.by_suffix(file)) != reasons.UNKNOWN:
         return reason
     try:
-        form = formats.format_of(file)
+        file_format = formats.format_of(file)
     except OSError:
         return reasons.FORBIDDEN
-    if not form and suffix not in formats.SUFFIXES:
+    if not file_format and suffix not in formats.SUFFIXES:
         return reasons.UNKNOWN
     # The file is a picture that a newer version would read. If even version 1 knows its ending, it
     # was skipped because it is behind a symbolic link to a folder.
-    what = form or ("a linked folder" if suffix in formats.FIRST_SUFFIXES else suffix)
+    what = file_format or ("a linked folder" if suffix in formats.FIRST_SUFFIXES else suffix)
     return Message(
         f"{what} is read only with data.preparation = {BY_RECORD}",
         Remedy(advice, page="save the pictures as PNG"),
@@ -214,11 +214,11 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
     waiting = [_Entry(root, top, folder_indices.get(root), FOLDER)]
     links: deque[_Entry] = deque()
     # For each real path: the index of the class folder in which it was first found.
-    known: dict[str, int] = {}
+    first_found_in: dict[str, int] = {}
     while waiting or links:
         entry = waiting.pop() if waiting else _followed(links.popleft(), top)
         if entry.folder_index is not None and not entry.is_hidden and not entry.problem:
-            if (first := known.get(entry.real)) is not None:
+            if (first := first_found_in.get(entry.real)) is not None:
                 duplicate_reason = (
                     reasons.TWICE if first == entry.folder_index else reasons.OTHER_CLASS
                 )
@@ -226,7 +226,7 @@ def _walk(root: Path, folders: Sequence[Path]) -> Iterator[_Entry]:
                     entry.path, entry.real, entry.folder_index, LINK, problem=duplicate_reason
                 )
                 continue
-            known[entry.real] = entry.folder_index
+            first_found_in[entry.real] = entry.folder_index
         if entry.what == FILE or entry.problem:
             yield entry
             continue

@@ -337,8 +337,8 @@ def _stamp(file: Path, look: Look) -> bytes:
         return _digest(bytes(file))
     # A file that has just changed gets the current time into its stamp. That stamp never matches
     # again, so the file's content is hashed the next time.
-    is_new = abs(time.time() - ctime_ns / 1e9) < SETTLED_S
-    times = status.st_mtime_ns, ctime_ns, (time.time_ns() if is_new else 0)
+    is_recent = abs(time.time() - ctime_ns / 1e9) < SETTLED_S
+    times = status.st_mtime_ns, ctime_ns, (time.time_ns() if is_recent else 0)
     return _digest(
         json.dumps([str(file), status.st_size, *times, look.white, *look.window]).encode()
     )

@@ -75,7 +75,7 @@ class Store:
         """Return the value of a key, or None if it is not stored."""
         if key in self._unwritten_values:
             return self._unwritten_values[key]
-        for checksum, value in self._rows("SELECT checksum, value FROM features WHERE key=?", key):
+        for checksum, value in self._query("SELECT checksum, value FROM features WHERE key=?", key):
             if isinstance(value, bytes) and checksum == zlib.crc32(key + value):
                 return value
             self.damaged.add(key)
@@ -84,7 +84,7 @@ class Store:
     def begin(self) -> None:
         """Read what the source has used the last time."""
         self._unseen_stamps = dict(
-            self._rows("SELECT stamp, key FROM uses WHERE source=?", self._source)
+            self._query("SELECT stamp, key FROM uses WHERE source=?", self._source)
         )
 
     def by_stamp(self, stamp: bytes) -> bytes | None:
@@ -142,7 +142,7 @@ class Store:
             self._db.close()
         self._db = None
 
-    def _rows(self, query: str, argument: bytes) -> list[Any]:
+    def _query(self, query: str, argument: bytes) -> list[Any]:
         """Run a query. The result is empty after an error that `_guarded` does not raise."""
         rows = []
         with self._guarded():

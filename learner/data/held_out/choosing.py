@@ -34,10 +34,10 @@ def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) 
     Without them, a record's position is its id.
     """
     ids = numpy.arange(len(y)) if groups is None else groups.cpu().numpy()
-    is_first = digests.mixed(ids, SALT) < numpy.uint64(2**63)
+    is_choosing = digests.mixed(ids, SALT) < numpy.uint64(2**63)
     classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
     events = task.strata(y).cpu().numpy() > 0 if task and task.has_events else None
-    for half in (is_first, ~is_first):
+    for half in (is_choosing, ~is_choosing):
         if not _has_distinct(ids[half], MIN_GROUPS):
             return torch.zeros(len(y), dtype=torch.bool)
         if events is not None and not _has_distinct(ids[half & events], MIN_EVENTS):
@@ -46,7 +46,7 @@ def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) 
             labels, counts = numpy.unique(classes[half], return_counts=True)
             if not _has_distinct(ids[half & (classes != labels[counts.argmax()])], MIN_EVENTS):
                 return torch.zeros(len(y), dtype=torch.bool)
-    return torch.from_numpy(is_first)
+    return torch.from_numpy(is_choosing)
 
 
 def _has_distinct(ids: digests.Numbers, minimum: int) -> bool:

@@ -296,9 +296,11 @@ def _earlier_sizes(old_run: ByPosition, max_held_out: float, count: int) -> list
     ]
 
 
-def _from_summary(records: Records, fixed: Mask | None, summary: History) -> History | None:
+def _from_summary(
+    records: Records, fixed_held_out: Mask | None, summary: History
+) -> History | None:
     """Rebuild a run's history from its summary. Return None if the records have changed since."""
-    reading = _hash_of_reading(records, fixed, summary.share)
+    reading = _hash_of_reading(records, fixed_held_out, summary.share)
     if one_way(reading) != summary.reading:
         return None
     hashed = _next_history(records, summary.sides, None)
@@ -321,14 +323,14 @@ def _shown_fingerprint(now: History, before: History | None) -> str:
     return one_way(now.fingerprint)
 
 
-def _hash_of_reading(records: Records, fixed: Mask | None, fraction: float) -> str:
+def _hash_of_reading(records: Records, fixed_held_out: Mask | None, fraction: float) -> str:
     """Hash all that decides a split, including the order of the records."""
     # `digests.total` ignores the order. So add 2 · (row number) to each record's hash, and 1 more
     # if a fixed split holds it out.
-    places = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
-    places += numpy.uint64(0) if fixed is None else fixed
-    places += records.contents
-    return f"{digests.total(places)} {fraction}"
+    terms = numpy.arange(0, 2 * len(records), 2, dtype=numpy.uint64)
+    terms += numpy.uint64(0) if fixed_held_out is None else fixed_held_out
+    terms += records.contents
+    return f"{digests.total(terms)} {fraction}"
 
 
 def _next_history(records: Records, sides: Sides, before: History | None) -> History:
