@@ -199,9 +199,9 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
         session = Session(configure(device=str(device)), lambda working: None)
         empty = bytearray()
         for number in range(1, job.training.rounds + 1):
-            done, model = session.run_local(messages.RunLocal(number), empty)
+            done, message = session.run_local(messages.RunLocal(number), empty)
             # This peer's own message stands in for a neighbour's. Both have the weight 0.5.
-            session.mix(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(model))
+            session.mix(messages.Mix.of_whole(number, 0.5, (0.5,)), bytearray(message))
             session.evaluate(messages.Evaluate(), empty)
         session.save(messages.SaveCheckpoint(), empty)
         resumed = Session(configure(device="cpu"), lambda working: None)
@@ -215,5 +215,7 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
     text = f"{done.seconds:.2f} s for a round of {done.steps} steps"
     if counts_memory:
         peak_bytes = backend.max_memory_allocated(device) - earlier_bytes
-        text += f"; memory for {peak_bytes / len(model):.2f} models of {len(model) / 1e6:.0f} MB"
+        text += (
+            f"; memory for {peak_bytes / len(message):.2f} models of {len(message) / 1e6:.0f} MB"
+        )
     return text

@@ -102,13 +102,13 @@ def prepared(
 def answer_in(done: subprocess.CompletedProcess[bytes], question: Question[Answer]) -> Answer:
     """Parse the answer of a child that has ended. Raises ProgramFailed."""
     # A question's class derives from `Question[T]`, where T is the type of its answer.
-    (base,) = type(question).__orig_bases__  # type: ignore[attr-defined]
+    (question_type,) = type(question).__orig_bases__  # type: ignore[attr-defined]
     try:
         match json.loads(done.stdout):
             case {"kind": str(kind), "message": message}:
                 raise ProgramFailed(kind, msgspec.convert(message, Message))
             case {"answer": raw_answer}:
-                answer: Answer = msgspec.convert(raw_answer, get_args(base)[0])
+                answer: Answer = msgspec.convert(raw_answer, get_args(question_type)[0])
                 return answer
     except (ValueError, RecursionError, msgspec.ValidationError):
         pass  # reported below

@@ -82,16 +82,16 @@ def _export(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]
 
 def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, Any]:
     """Evaluate the checkpoint's model on this peer's held-out records."""
-    held_out = _data(job, question)
-    module = _model(job, saved, meaning_of(job, held_out), question.bases)
+    dataset = _data(job, question)
+    module = _model(job, saved, meaning_of(job, dataset), question.bases)
     # If the model has an intercept for each site, use that of the site that has evaluated it.
     at_site(module, saved.meaning.get("figures_at", ""))
-    if not len(held_out.y_test):
+    if not len(dataset.y_test):
         raise LearnerError("data", "there are no held-out records to evaluate the model on")
     objective = Objective.of(job)
     began = time.perf_counter()
-    evaluation = evaluate(module, held_out.x_test, held_out.y_test, objective=objective, keeps=True)
-    evaluation = scored(evaluation, scoring_of(job, held_out), held_out)
+    evaluation = evaluate(module, dataset.x_test, dataset.y_test, objective=objective, keeps=True)
+    evaluation = scored(evaluation, scoring_of(job, dataset), dataset)
     chosen_on = last_chosen_on(evaluation, job.training)
     return {
         "round": saved.metadata.round,
@@ -103,7 +103,7 @@ def _evaluate(job: Job, saved: Checkpoint, question: SavedModel) -> dict[str, An
         "scores": evaluation.scores and dataclasses.asdict(evaluation.scores),
         "last": figures_of(evaluation, saved.metadata.round, chosen_on, is_script=False),
         "not_chosen": why_not_chosen(evaluation, job.training.best_by),
-        "fingerprint": held_out.fingerprint,
+        "fingerprint": dataset.fingerprint,
     }
 
 
