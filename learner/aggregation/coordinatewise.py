@@ -71,20 +71,20 @@ class Meamed(Aggregator):
     def _around_median(self, rows: list[Tensor], out: Tensor) -> None:
         """The mean of the n − f values nearest to the median, given sorted rows.
 
-        In sorted order these values are adjacent: rows s … s + n − f − 1 for some s ≤ f. So rows
-        f … n − f − 1 always belong to them, and of each pair (s, s + n − f), s < f, the row that is
-        nearer to the median.
+        These values are a window of n − f adjacent rows. Every such window has the middle rows
+        f … n − f − 1. Of two rows that are n − f apart it has exactly one: the one that is nearer
+        to the median. For n = 5 and f = 2, it has row 2, row 0 or 3, and row 1 or 4.
         """
         f = self.f
         count = len(rows)
-        nearest = len(rows) - self.f
+        kept_count = len(rows) - self.f
         median = torch.empty_like(rows[0])
         _mean_of_rows(rows[(count - 1) // 2 : count // 2 + 1], median)
-        _mean_of_rows(rows[f:nearest], out)
-        out.mul_((nearest - f) / nearest)
-        for low, high in zip(rows[:f], rows[nearest:], strict=True):
+        _mean_of_rows(rows[f:kept_count], out)
+        out.mul_((kept_count - f) / kept_count)
+        for low, high in zip(rows[:f], rows[kept_count:], strict=True):
             nearer = torch.where(high - median < median - low, high, low)
-            out.add_(nearer, alpha=1 / nearest)
+            out.add_(nearer, alpha=1 / kept_count)
 
 
 def _mean_of_rows(rows: list[Tensor], out: Tensor) -> None:

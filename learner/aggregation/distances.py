@@ -6,13 +6,11 @@ rows' inner products, [n, n] numbers, which take one pass over the vectors:
     ‖x_i − y‖² = P_ii − 2 (P w)_i + wᵀ P w,   P_ij = ⟨x_i − r, x_j − r⟩ for any point r.
 
 Rules kept here:
-- products are accumulated in float64;
-- r is a row near the centre of the others: distances much smaller than ‖x_i − r‖ are lost in
-  rounding errors;
+- r, the *reference*, is a row near the centre of the others, because distances much smaller than
+  ‖x_i − r‖ are lost in rounding errors;
 - the vectors are read in chunks of columns; extra memory is [n, CHUNK_COLUMNS] doubles;
-- chunks are processed in one thread. torch's threads synchronise after each small operation; when
-  another process uses the cores too, such as a second peer, that costs several times more than the
-  other cores save. An operation on whole vectors uses all threads.
+- chunks are processed in one thread. torch's threads wait for each other after each small
+  operation, which is very slow if another process uses the cores too.
 """
 
 from __future__ import annotations
@@ -40,23 +38,23 @@ class Gram:
 
     products: Tensor  # P, float64 [n, n]
     squares: Tensor  # ‖x_i − x_j‖², float64 [n, n]
-    reference: int  # the index of the row r, relative to which P is computed
+    reference: int  # the index of the row r
 
 
 def gram(vectors: Tensor, *, point: Tensor | None = None) -> Gram:
     """The Gram matrix of finite rows [n, d]; a `point` [d] is added as the last row."""
-    rows = len(vectors)
+    row_count = len(vectors)
     reference = 0
-    # Begin with row 0 as the reference. If it is far from the most central row, compute again.
-    for _ in range(rows):
+    # A good reference is known only from the distances. So try row 0. If that is far from the
+    # central row, which has the smallest median distance to the rows, compute again from there.
+    for _ in range(row_count):
         products = _products(vectors, point, reference)
         squares = _squares(products)
-        # The most central row is the one with the smallest median distance to the rows.
-        median_squares = squares[:rows, :rows].median(1).values
+        median_squares = squares[:row_count, :row_count].median(1).values
         centre = int(median_squares.argmin())
         if squares[reference, centre] <= RESOLUTION * median_squares[centre]:
             break
-        reference = centre  # the old reference is an outlier: distances from it are too inexact
+        reference = centre
     return Gram(products, squares, reference)
 
 
@@ -64,7 +62,7 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
     """⟨x_i − x_reference, direction⟩ for every i: float64 [n]."""
     products = torch.zeros(len(vectors), dtype=torch.float64)
     with one_thread():
-        for columns, chunk in _doubles(vectors, None, reference):
+        for columns, chunk in _float64_chunks(vectors, None, reference):
             products += chunk @ direction[columns].double()
     return products
 
@@ -82,10 +80,7 @@ def exact_norm(vector: Tensor, point: Tensor | None = None) -> float:
 
 
 def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
-    """‖x_i − point‖ for every i, float64 [n]; `point` None is the origin.
-
-    Computed in float32; again in float64 where squares overflow or underflow.
-    """
+    """‖x_i − point‖ for every i, float64 [n]; `point` None is the origin."""
     if point is None:
         lengths: Tensor = torch.linalg.vector_norm(vectors, dim=1).double()
     else:
@@ -98,8 +93,8 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
                 torch.sub(vectors[:, columns], point[columns], out=differences)
                 squares += torch.linalg.vector_norm(differences, dim=1).double().square_()
         lengths = squares.sqrt_()
-    # Squares in float32 must lie between 1e-38 and 1e38, so recompute lengths near these limits. A
-    # row that equals `point` really has the length 0.
+    # The squares above were float32, which holds only 1e-38 to 1e38. So compute extreme lengths
+    # again in float64. A row that equals `point` really has the length 0.
     doubtful = ~((lengths > 1e-15) & (lengths < 1e18))
     for index in doubtful.nonzero().flatten().tolist():
         if point is None or not torch.equal(vectors[index], point):
@@ -144,10 +139,10 @@ def one_thread() -> Iterator[None]:
 
 
 def _products(vectors: Tensor, point: Tensor | None, reference: int) -> Tensor:
-    rows = len(vectors) if point is None else len(vectors) + 1
-    products = torch.zeros(rows, rows, dtype=torch.float64)
+    row_count = len(vectors) if point is None else len(vectors) + 1
+    products = torch.zeros(row_count, row_count, dtype=torch.float64)
     with one_thread():
-        for _, chunk in _doubles(vectors, point, reference):
+        for _, chunk in _float64_chunks(vectors, point, reference):
             products.addmm_(chunk, chunk.T)
     return products
 
@@ -161,20 +156,20 @@ def _squares(products: Tensor) -> Tensor:
     return squares
 
 
-def _doubles(
+def _float64_chunks(
     vectors: Tensor, point: Tensor | None, reference: int
 ) -> Iterator[tuple[slice, Tensor]]:
     """Chunks of columns as float64 [n, ≤ CHUNK_COLUMNS], minus the reference row. All chunks share
     one buffer."""
-    rows = len(vectors)
-    values = vectors.shape[1]
-    step = min(values, CHUNK_COLUMNS)
-    buffer = torch.empty(rows if point is None else rows + 1, step, dtype=torch.float64)
-    for start in range(0, values, max(1, step)):
-        columns = slice(start, min(start + step, values))
+    row_count = len(vectors)
+    column_count = vectors.shape[1]
+    step = min(column_count, CHUNK_COLUMNS)
+    buffer = torch.empty(row_count if point is None else row_count + 1, step, dtype=torch.float64)
+    for start in range(0, column_count, max(1, step)):
+        columns = slice(start, min(start + step, column_count))
         chunk = buffer[:, : columns.stop - start]
-        chunk[:rows] = vectors[:, columns]
+        chunk[:row_count] = vectors[:, columns]
         if point is not None:
-            chunk[rows] = point[columns]
+            chunk[row_count] = point[columns]
         chunk -= chunk[reference].clone()
         yield columns, chunk

@@ -96,7 +96,7 @@ class SplitReport:
         return float(numpy.abs(shares - whole / max(whole.sum(), 1)).sum(1).mean() / 2)
 
     def as_dict(self) -> dict[str, Any]:
-        """Lists, numbers and strings, for JSON."""
+        """Return the report for JSON."""
         return {
             "title": self.title,
             "class_names": list(self.class_names),
@@ -111,8 +111,8 @@ class SplitReport:
 
     def __str__(self) -> str:
         """A text table with one row per part, without a final newline."""
-        few = self.counts.shape[1] <= LISTED_CLASSES
-        rows = list(self._full_rows() if few else self._short_rows())
+        has_few_classes = self.counts.shape[1] <= LISTED_CLASSES
+        rows = list(self._full_rows() if has_few_classes else self._short_rows())
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
         lines = (
             "  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True))
@@ -145,7 +145,7 @@ class SplitReport:
             raise LearnerError("disk", f"cannot write {path}: {error}") from None
 
     def _summary(self) -> list[str]:
-        """Return the lines above the table or chart: the totals, and how much the parts differ."""
+        """Return the lines above the table or chart."""
         sizes = self.sizes
         class_count = (self.counts > 0).sum(1)
         samples = int(self.whole.sum())
@@ -162,7 +162,7 @@ class SplitReport:
         return lines
 
     def _full_rows(self) -> Iterator[list[str]]:
-        """Yield the rows of a table with one column for each class, beginning with the heading."""
+        """Yield the rows of a table with one column for each class."""
         yield ["part", "samples", *map(self._name, range(self.counts.shape[1]))]
         for index, row in enumerate(self.counts):
             yield [self._part(index), *_cells(row)]
@@ -185,7 +185,6 @@ class SplitReport:
         return f"{index + 1}/{len(self.counts)}"
 
     def _name(self, label: int, width: int = COLUMN_WIDTH) -> str:
-        """Return a class's name, or else its number, shortened to `width` characters."""
         name = self.class_names[label] if self.class_names else str(label)
         return name if len(name) <= width else f"{name[: width - 1]}…"
 
@@ -195,17 +194,14 @@ class SplitReport:
 
         classes = self.counts.shape[1]
         colours = colormaps["tab10" if classes <= 10 else "tab20"]
-        # One row of `columns` for each bar: the parts, and last the unused samples if there are
-        # any.
-        columns = numpy.vstack([self.counts, self.unused_by_class[None]])
-        columns = columns if self.unused else columns[:-1]
-        places = numpy.arange(len(columns)) + 1
-        bottom = numpy.zeros(len(columns), numpy.int64)
-        edge = {"edgecolor": "white", "linewidth": 0.6 if len(columns) <= 40 else 0.15}
+        bar_counts = numpy.vstack([self.counts, self.unused_by_class[None]])
+        bar_counts = bar_counts if self.unused else bar_counts[:-1]
+        places = numpy.arange(len(bar_counts)) + 1
+        bottom = numpy.zeros(len(bar_counts), numpy.int64)
+        edge = {"edgecolor": "white", "linewidth": 0.6 if len(bar_counts) <= 40 else 0.15}
         stacks = []
-        # Draw one class at a time, on top of the classes before it.
         for label in range(classes):
-            heights = columns[:, label]
+            heights = bar_counts[:, label]
             bars = axes.bar(places, heights, 0.86, bottom, color=colours(label), **edge)
             bottom += heights
             stacks.append(bars)
@@ -217,7 +213,7 @@ class SplitReport:
             bbox_to_anchor=(1.0, 0.5), fontsize="small",
         )  # fmt: skip
         axes.set_ylabel("samples")
-        axes.set_xlim(0.4, len(columns) + 0.6)
+        axes.set_xlim(0.4, len(bar_counts) + 0.6)
         axes.set_ylim(0, 1.03 * max(1, int(bottom.max())))
         axes.grid(axis="y", color="#e6e6e6")
         axes.set_axisbelow(True)
@@ -240,8 +236,8 @@ class SplitReport:
         ticks = list(range(step, parts + 1, step))
         ticks = [1, *ticks] if step > 2 else ticks
         names = [str(tick) for tick in ticks]
-        bars = self.counts.shape[1] <= LISTED_CLASSES
-        if self.unused and bars:
+        has_bars = self.counts.shape[1] <= LISTED_CLASSES
+        if self.unused and has_bars:
             ticks = [*ticks, parts + 1]
             names = [*names, "unused"]
         axes.set_xticks(ticks, names)
@@ -252,12 +248,10 @@ class SplitReport:
 
 
 def _cells(row: Counts) -> list[str]:
-    """Return a row's cells: its total, and then each class's count, with a dot for 0."""
     return [str(int(row.sum())), *(str(count) if count else "·" for count in row.tolist())]
 
 
 def _span(values: Counts) -> str:
-    """Return the range of the values as a text, such as '3 … 7'."""
     low = int(values.min())
     high = int(values.max())
     return str(low) if low == high else f"{low} … {high}"

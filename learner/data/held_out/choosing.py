@@ -1,8 +1,8 @@
-"""Splits the held-out records into a validation half and a test half.
+"""Splits the held-out records into the choosing half and the reporting half.
 
-The best model is chosen on the first half, and its metrics are reported on the second half, so that
-the choice does not bias them. A record's half depends only on a hash of its group, so it stays the
-same when the data grow or are reordered.
+The best model is chosen on one half, and its metrics are reported on the other, so that the choice
+does not bias them. A record's half depends only on a hash of its group, so it stays the same when
+the data grow or are reordered.
 """
 
 from __future__ import annotations
@@ -28,25 +28,25 @@ SALT = 2  # makes this hash independent of the hash that decides which records a
 
 
 def choosing(y: Tensor, groups: Tensor | None = None, task: Task | None = None) -> Tensor:
-    """Return the mask of the validation half, bool [n]. It is all False if the records are too few.
+    """Return the mask of the choosing half, bool [n]. It is all False if the records are too few.
 
     `y` has the targets. `groups`, int64 [n], has ids that stay the same when the data change.
     Without them, a record's position is its id.
     """
     ids = numpy.arange(len(y)) if groups is None else groups.cpu().numpy()
-    is_first = digests.mixed(ids, SALT) < numpy.uint64(2**63)
+    is_choosing = digests.mixed(ids, SALT) < numpy.uint64(2**63)
     classes = y.cpu().numpy() if y.ndim == 1 and not y.is_floating_point() else None
     events = task.strata(y).cpu().numpy() > 0 if task and task.has_events else None
-    for half in (is_first, ~is_first):
+    for half in (is_choosing, ~is_choosing):
         if not _has_distinct(ids[half], MIN_GROUPS):
             return torch.zeros(len(y), dtype=torch.bool)
         if events is not None and not _has_distinct(ids[half & events], MIN_EVENTS):
             return torch.zeros(len(y), dtype=torch.bool)
-        if classes is not None:
+        if classes is not None:  # the classes other than the most frequent one count as events
             labels, counts = numpy.unique(classes[half], return_counts=True)
             if not _has_distinct(ids[half & (classes != labels[counts.argmax()])], MIN_EVENTS):
                 return torch.zeros(len(y), dtype=torch.bool)
-    return torch.from_numpy(is_first)
+    return torch.from_numpy(is_choosing)
 
 
 def _has_distinct(ids: digests.Numbers, minimum: int) -> bool:
