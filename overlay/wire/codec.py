@@ -22,7 +22,7 @@ from typing import Annotated, Any, get_args, get_type_hints
 import msgpack
 import msgspec
 
-# A string without another limit.
+# The type of a string field that has no length limit of its own.
 Text = Annotated[str, msgspec.Meta(max_length=1024)]
 
 
@@ -52,8 +52,6 @@ class Codec:
         if version is None or version >= self._complete_since:
             data = _ENCODER.encode(message)
         else:
-            # The slower encoder, which can leave out the fields that the older version does not
-            # know.
             data = msgpack.packb(message, default=functools.partial(_fields, version=version))
         if len(data) > self.max_bytes:
             raise WireError(f"{type(message).__name__} of {len(data)} bytes is over the limit")
@@ -78,9 +76,7 @@ class Codec:
 
 
 def size_of(value: msgspec.Struct) -> int:
-    """Return the encoded size of a struct in bytes, in the newest protocol version. The size is the
-    same whether the struct stands alone or inside a message.
-    """
+    """Return a struct's size in bytes in the newest protocol version, alone or inside a message."""
     return len(_ENCODER.encode(value))
 
 
@@ -94,9 +90,7 @@ def since(version: int) -> msgspec.Meta:
 
 
 def _fields(value: msgspec.Struct, version: int) -> tuple[Any, ...]:
-    """Return the items of a struct's array in a protocol version: its tag, if any, and the known
-    fields.
-    """
+    """Return the array that encodes a struct in an older protocol version."""
     tag = value.__struct_config__.tag
     fields = msgspec.structs.astuple(value)[: _known_fields(type(value), version)]
     return fields if tag is None else (tag, *fields)
@@ -104,7 +98,6 @@ def _fields(value: msgspec.Struct, version: int) -> tuple[Any, ...]:
 
 @functools.cache
 def _known_fields(kind: type[msgspec.Struct], version: int) -> int:
-    """How many fields a struct has in protocol version `version`."""
     hints = get_type_hints(kind, include_extras=True)
     return sum(_added_in(hints[name]) <= version for name in kind.__struct_fields__)
 

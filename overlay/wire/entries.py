@@ -19,7 +19,7 @@ from overlay.wire.codec import Packed
 
 MAX_NAME = 64
 MAX_INCARNATION = 2**53
-# A member has six observers. More than half of them are a quorum.
+# One for each of a member's six observers.
 MAX_VOTES = 6
 # Observers that must agree before a member is suspected: one that got no answer, and one that was
 # asked to check (SWIM's direct and indirect probe).
@@ -36,7 +36,6 @@ class State(enum.StrEnum):
     REVOKED = "revoked"
 
 
-# The rank of each state. At equal incarnations, the state with the higher rank wins.
 GRAVITY = {State.ALIVE: 0, State.SUSPECT: 1, State.DEAD: 2, State.LEFT: 3, State.REVOKED: 4}
 
 
@@ -114,9 +113,7 @@ class Vote(Packed, frozen=True):
 
 
 def check_word(author: str, incarnation: int, signature: bytes) -> None:
-    """Check the form of a signed statement's author id, incarnation and signature. Raises
-    ValueError.
-    """
+    """Raise ValueError if a field of a vote or an accusation has the wrong form."""
     if not is_id(author):
         raise ValueError("peer id of the wrong form")
     if not 0 <= incarnation < MAX_INCARNATION:
@@ -163,9 +160,9 @@ class Fate(Packed, frozen=True):
 
     @property
     def can_be_told(self) -> bool:
-        """Whether this fate can be sent to other members, because they can verify it.
+        """Whether other members can verify this fate, so that it may be sent to them.
 
-        The state "left" needs the member's signature, which this peer does not keep over a restart.
+        The state "left" needs the member's signature, which this peer loses when it restarts.
         A revocation is sent as a message of its own.
         """
         if self.state is State.LEFT:

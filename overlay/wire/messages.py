@@ -20,11 +20,10 @@ from overlay.wire.entries import Fate, MemberEntry, Vote, check_word
 from overlay.wire.revocation import Revocation
 
 PROTOCOL_VERSION = 23
-# The oldest protocol version that this program can still speak. A Hello names both versions. Hello,
-# Welcome and Refuse ignore fields that a later version has added at their end, so that peers of
-# different releases can connect. A link speaks the lower of both peers' versions (`Link.version`).
-# When you change the protocol, mark new fields with `codec.since`, and send no new kind of message
-# on a link of an older version.
+# The oldest protocol version that this program can still speak. A link speaks the lower of both
+# peers' versions (`Link.version`). Hello, Welcome and Refuse are sent before that is known, so they
+# ignore fields that a later version has added. When you change the protocol, mark new fields with
+# `codec.since`, and send no new kind of message on a link of an older version.
 OLDEST_VERSION = 12
 # Since this version, chunks follow their Offer without an Accept, and a Want may be sent ahead.
 AT_ONCE_SINCE = 18
@@ -44,7 +43,7 @@ MAX_DATA_BYTES = CHUNK_BYTES + 4096
 BUCKETS = 64
 # The upper limit of `age_s` and `hold_s` in a `Candidacy`.
 MAX_SAID_S = 3600.0
-# The name, in a data link's rate limits, of a message that belongs to no current transfer.
+# The rate limits count a data link's message under this name if its transfer is over or unknown.
 STRAY = "Stray"
 
 
@@ -77,7 +76,6 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
     version: int
     # The network's id; '' for a peer that has no network yet.
     network: str
-    # The sender's own member entry.
     record: MemberEntry
     # Changes with every start of the sender's process.
     instance: bytes
@@ -99,10 +97,8 @@ class Hello(Packed, frozen=True, tag="hello", forbid_unknown_fields=False):
 
 
 class Welcome(Packed, frozen=True, tag="welcome", forbid_unknown_fields=False):
-    """The accepting side's answer to a Hello, whose fields it shares.
-
-    `network` is the network that the dialling peer now belongs to. `version` is the newest protocol
-    version that the sender speaks.
+    """The accepting side's answer to a Hello. The fields mean the same as there, but `network` is
+    never empty: the dialling peer now belongs to it.
     """
 
     network: str
@@ -205,7 +201,7 @@ class Revoked(Packed, frozen=True, tag="revoked"):
 
 
 class Clock(Packed, frozen=True, tag="clock"):
-    """Tells the sender's current Unix time, in whole seconds."""
+    """The sender's current time, with which the receiver compares its clock."""
 
     unix_s: int
 
@@ -283,7 +279,7 @@ class Offer(Packed, frozen=True, tag="offer"):
     """Describes a requested blob. The receiver compares it with its own layout before it allocates
     memory.
 
-    `weight` is the number of records that the sender has trained on. `digest` identifies the blob,
+    `weight` is the sender's number of training examples. `digest` identifies the blob,
     so that an interrupted transfer can be resumed. It is the BLAKE2b-128 of the whole blob, or a
     random number on a TLS connection, which checks the data itself.
     """

@@ -33,7 +33,8 @@ from overlay.wire.entries import MemberEntry
 
 # How long before its issue a certificate begins.
 BACKDATED_S = BACKDATED.total_seconds()
-# What a signature is for. This text is signed too, so a signature cannot serve another purpose.
+# The purposes of the three signatures that are checked here. A purpose is signed together with the
+# data, so a signature cannot serve another one.
 PURPOSE = "revocation"
 ENTRY = "record"
 SUCCESSION = "successor"
@@ -50,8 +51,7 @@ class Revocation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fi
 
     - `chain` is the certificate chain of the member that signed this; empty if the authority
       signed.
-    - `subject` is the entry of the revoked member. An issuer adds it as proof that it certified
-      the member.
+    - `subject` is the entry of the revoked member, which an issuer must add as proof.
     - `ends_at` is 0 in a revocation of protocol version 6; see `end`.
     - `successor` is the id of the member's new key; '' unless the member changes its key.
     - `consent` is that new public key (32 bytes), followed by its signature.
@@ -109,11 +109,10 @@ def end_of(at: float, *certified: Certified) -> int:
     """Return the Unix time by which all certificates of a member have expired, if it is revoked at
     Unix time `at`.
 
-    `certified` are its known certificates. The member may have others that last as long, and may
-    get one more before all issuers know of the revocation.
+    `certified` are its known certificates.
     """
-    # A certificate that is issued at `at` would last the default lifetime, or as long as a known
-    # certificate. The backdating of a certificate's start is not part of its lifetime.
+    # The member may have an unknown certificate, issued as late as `at`. Assume that it has the
+    # default lifetime, or that of a known certificate if that is longer.
     lifetimes_s = (max(LIFETIME_S, c.expires_at - c.begins_at - BACKDATED_S) for c in certified)
     last = max(at + max(lifetimes_s), *(c.expires_at for c in certified))
     # One more period covers a certificate from an issuer that learns of the revocation late.
@@ -121,7 +120,6 @@ def end_of(at: float, *certified: Certified) -> int:
 
 
 def _whole_periods(unix_s: float) -> int:
-    """Round a Unix time up to a multiple of PERIOD_S."""
     return math.ceil(unix_s / PERIOD_S) * PERIOD_S
 
 
@@ -143,7 +141,6 @@ def is_authorised(
             return False
         key = author.public_key
     else:
-        # Without a chain, the author is the authority, which may revoke any member.
         key = authority_key
     return is_signed(key, revocation.signature, PURPOSE, network, revocation.words)
 
@@ -159,7 +156,6 @@ def _may_member_revoke(
         is_allowed = outlasts_certificates and _has_successor_consented(revocation, network)
     else:
         is_allowed = _is_issuers_member(author, revocation, authority, network)
-    # The end must also be a multiple of PERIOD_S; see that constant.
     return is_allowed and revocation.end % PERIOD_S == 0
 
 
@@ -188,7 +184,6 @@ def _is_issuers_member(
     BadCertificate.
     """
     entry = revocation.subject
-    # The issuer must attach the revoked member's entry as proof, and may name no successor.
     if entry is None or entry.peer_id != revocation.peer_id or revocation.successor:
         return False
     # Verify the member's chain at the start of its validity, so that an expired chain passes too.
@@ -197,8 +192,6 @@ def _is_issuers_member(
     if revocation.end < end_of(revocation.at, member):
         return False
     return (
-        # The chain is that of an ordinary member, the author has issued it, and the member has
-        # signed the entry with this chain in it.
         (member.peer_id, member.role) == (entry.peer_id, "member")
         and author.peer_id in member.issuers
         and is_signed(member.public_key, entry.signature, ENTRY, network, entry.words)
