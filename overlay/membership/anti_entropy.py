@@ -11,13 +11,7 @@ Rules kept here:
 - a new peer, which knows few members, gets the whole table. That includes the entries of dead
   members, so that it can dial them later. Other peers know these entries already;
 - the entry and the fate of a dead member are in the same page, so that the member never counts as
-  alive in between;
-- a fate is sent with signatures that the receiver can verify (`Membership.testimony`);
-- a dead member that was unknown here is only stored, and is not broadcast;
-- if a neighbour lists an earlier incarnation of a dead member, it is sent the latest entry and the
-  fate;
-- in a bucket that differs, a member whose certificate has expired is declared dead. A neighbour
-  that does not know that member could never accept its entry, so the tables would differ for ever.
+  alive in between.
 
 Source: anti-entropy as in Demers et al., PODC 1987, section 1.3.
 """
@@ -65,7 +59,11 @@ class AntiEntropy:
         return [*_revocations(table, buckets), *_rows(table, buckets, with_gone=is_newcomer)]
 
     def find_expired(self, request: SyncRequest, now: float) -> None:
-        """Declare members with expired certificates dead, in a few of the buckets that differ."""
+        """Declare members with expired certificates dead, in a few of the buckets that differ.
+
+        A neighbour that does not know such a member could never accept its entry, so the tables
+        would differ for ever.
+        """
         table = self._known.table
         if table.has_expired(table.me):  # this peer's clock may be wrong
             return
@@ -83,33 +81,29 @@ class AntiEntropy:
 
     def learn(self, page: SyncPage, source: str, now: float) -> list[MemberEntry]:
         """Store the entries from a page of a neighbour's table, and return the entries of the
-        members that are live in that table. An unknown member that the page lists as dead or left
-        is stored in that state.
+        members that are live in that table.
         """
         table = self._known.table
         fates = {fate.peer_id: fate for fate in page.fates}
         live = []
         for entry in page.records:
             fate = fates.get(entry.peer_id)
-            # The member is live in the neighbour's table.
             if fate is None or fate.is_live or fate.incarnation < entry.incarnation:
                 live.append(entry)
                 self._known.learn(entry, source, now)
-            # It is gone there, and known here. Take only the entry: the failure detector decides
-            # whether to accept the fate.
+            # The member is absent there, and known here. Take only the entry: the failure detector
+            # decides whether to accept the fate.
             elif table.get(entry.peer_id) is not None:
                 self._known.learn(entry, source, now)
-            # It is gone there, and unknown here. Store it as gone, and note that this peer has not
-            # checked that itself.
+            # It is absent there, and unknown here. Store it as absent, and do not broadcast it.
             elif entry.peer_id not in table.former:
                 self._known.recall(entry, fate, now)
                 table.unchecked.add(entry.peer_id)
         return live
 
     def corrections(self, live: Iterable[MemberEntry]) -> list[SyncPage]:
-        """Build pages that correct a neighbour. `live` has the entries that the neighbour lists as
-        live. If this peer knows a later incarnation of such a member as dead or left, the pages
-        have that entry.
+        """Build the pages that tell a neighbour which members have died or left in a later
+        incarnation than it knows. `live` has the entries that the neighbour lists as live.
         """
         table = self._known.table
         rows = []
@@ -128,18 +122,18 @@ def _revocations(table: Membership, buckets: Iterable[int]) -> list[Revoked]:
 
 
 def _rows(table: Membership, buckets: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
-    """Build the pages for these buckets. `with_gone` adds the entries of absent members."""
+    """Build the pages for these buckets. The entries of absent members are optional."""
     entries = []  # of live members
     fates = []  # fates that are not paired with an entry
-    rows = []  # (entry, fate) of absent members; each pair must stay in one page
+    rows = []  # (entry, fate) of absent members
     for member in table.members_in(buckets):
         fate = table.testimony(member.entry.peer_id)
         if member.is_live:
             entries.append(member.entry)
         if fate is None:
             continue
-        # If a member has left but its signed goodbye is not available, send only its fate. A peer
-        # that does not know the member would store it as dead.
+        # The two states differ if a member has left and its goodbye is lost: `testimony` then says
+        # "dead". Leave out that entry, or a new peer would store the member as dead.
         if with_gone and not member.is_live and fate.state is member.state:
             rows.append((member.entry, fate))
         else:

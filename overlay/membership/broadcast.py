@@ -5,7 +5,7 @@ Rules kept here:
   at most every `interval_s`. So a crash spreads as fast as the network allows, and a thousand
   crashes do not need a thousand messages per link. After a large batch, the interval is up to
   MAX_DELAY times longer, because much more news is likely to come;
-- an item is not sent back to the neighbour that it came from, its *source*;
+- an item is not sent back to its source;
 - newer news about a member replaces older news that is still waiting. An entry that refutes a
   suspicion replaces that suspicion, and a death or a leave replaces the accusations against the
   member.
@@ -25,19 +25,16 @@ from overlay.wire.revocation import Revocation
 
 T = TypeVar("T")
 
-# The limits of one message: the numbers of fates, accusations and entries, and KIND_BYTES for all
-# fates, KIND_BYTES for all accusations and 2 * KIND_BYTES for all entries. The sum is
-# MAX_CONTROL_BYTES; the size estimates are a few bytes too high, which leaves room for the header.
-# A signed entry has about 700 bytes, an accusation 180.
+# A page is limited in items and in bytes. Fates and accusations may each fill a quarter of a
+# message (KIND_BYTES), and entries the other half. The size estimates are a few bytes too high,
+# which leaves room for the header. A signed entry has about 700 bytes, an accusation 180.
 ITEMS_PER_PAGE = 128
 ENTRIES_PER_PAGE = 128
 KIND_BYTES = MAX_CONTROL_BYTES // 4
 
-# After a large batch, the pause until the next flush is at most this many intervals.
 MAX_DELAY = 4
 # The rate limit for changes of one member's entry: ENTRY_BURST changes are forwarded at once, and
-# then one per ENTRY_INTERVAL_S. A newer entry replaces a waiting entry, so the latest is never
-# lost.
+# then one per ENTRY_INTERVAL_S.
 ENTRY_BURST = 10
 ENTRY_INTERVAL_S = 1.0
 # Estimated sizes. An accusation is larger than a vote, because it also has the id of the accused
@@ -52,17 +49,16 @@ class Outbox:
     def __init__(self, interval_s: float) -> None:
         self._interval_s = interval_s
         self._flush_at = -math.inf  # the earliest time for the next flush
-        # The waiting entries and fates, by member.
         self._entries: dict[str, MemberEntry] = {}
         self._fates: dict[str, Fate] = {}
         # The rate limit for entries, as a leaky bucket. Each forwarded entry moves its member's
         # time here ENTRY_INTERVAL_S further into the future. An entry is delayed while that time
         # is more than ENTRY_BURST intervals ahead.
         self._rate_limit_until: dict[str, float] = {}
-        # By member: the neighbour that sent the waiting entry or fate. It is '' if both an entry
-        # and a fate wait, so that every neighbour gets them.
+        # By member: the source of its waiting entry or fate. It is '' if both wait, because the
+        # source of one may still need the other.
         self._sources: dict[str, str] = {}
-        # Both lists also name the neighbour that sent each item.
+        # Each item with its source.
         self._accusations: list[tuple[list[Accusation], str]] = []
         self._revocations: list[tuple[Revocation, str]] = []
 
@@ -76,13 +72,12 @@ class Outbox:
         return max(self._flush_at, min(map(self._entry_allowed_at, self._entries)))
 
     def add_entry(self, entry: MemberEntry, source: str) -> None:
-        """Queue a member's changed entry. `source` is the neighbour that sent it, or ''."""
+        """Queue a member's changed entry."""
         peer = entry.peer_id
         self._entries[peer] = entry
         fate = self._fates.get(peer)
         if fate is not None and fate.incarnation < entry.incarnation:
             del self._fates[peer]
-        # If a fate waits too, `source` sent only the entry and still needs the fate.
         self._sources[peer] = "" if peer in self._fates else source
 
     def add_fates(self, fates: Sequence[Fate], source: str) -> None:
@@ -92,7 +87,6 @@ class Outbox:
         for fate in fates:
             peer = fate.peer_id
             self._fates[peer] = fate
-            # If an entry waits too, `source` sent only the fate and still needs the entry.
             sources[peer] = "" if peer in entries else source
 
     def add_accusations(self, accusations: list[Accusation], source: str) -> None:
@@ -107,8 +101,8 @@ class Outbox:
         """Take the news that is due, and return it as pairs of a neighbour and a message. `links`
         has the ids of the linked neighbours.
         """
-        # Step 1: set aside the entries that the rate limit delays. An entry is not delayed if a
-        # fate of that member waits: a neighbour drops a fate whose entry it does not have yet.
+        # The rate limit does not delay an entry if a fate of that member waits, because a neighbour
+        # drops a fate whose entry it does not have yet.
         delayed = {
             peer: entry
             for peer, entry in self._entries.items()
@@ -118,7 +112,6 @@ class Outbox:
         for peer in delayed:
             del self._entries[peer], self._sources[peer]
         self._count_against_rate_limit(self._entries, now)
-        # Step 2: make each neighbour's messages, without the news that came from that neighbour.
         batches = [(self._still_relevant(batch), source) for batch, source in self._accusations]
         messages: list[tuple[str, News | Revoked]] = []
         for link in links:
@@ -126,8 +119,7 @@ class Outbox:
             messages += [(link, page) for page in revocation_pages(revocations)]
             accusations = [a for batch, source in batches if source != link for a in batch]
             messages += [(link, page) for page in self._pages_for(link, accusations)]
-        # Step 3: schedule the next flush, later after a large batch. Only the delayed entries
-        # remain. `_sources` has one item for each member whose entry or fate was sent.
+        # `_sources` now has one item for each member whose entry or fate is sent.
         item_count = len(self._sources) + sum(len(batch) for batch, _ in batches)
         self._flush_at = now + self._interval_s * min(MAX_DELAY, 1 + item_count / ITEMS_PER_PAGE)
         self._entries = delayed
@@ -138,7 +130,6 @@ class Outbox:
         return messages
 
     def _count_against_rate_limit(self, peers: Iterable[str], now: float) -> None:
-        """Count one forwarded entry for each of these members."""
         for peer in peers:
             self._rate_limit_until[peer] = (
                 max(now, self._rate_limit_until.get(peer, now)) + ENTRY_INTERVAL_S
@@ -150,7 +141,6 @@ class Outbox:
             }
 
     def _entry_allowed_at(self, peer: str) -> float:
-        """The earliest time to forward another change of a member's entry."""
         return self._rate_limit_until.get(peer, 0.0) - ENTRY_BURST * ENTRY_INTERVAL_S
 
     def _still_relevant(self, accusations: list[Accusation]) -> list[Accusation]:
@@ -159,9 +149,6 @@ class Outbox:
         return [a for a in accusations if a.subject not in fates or fates[a.subject].is_live]
 
     def _pages_for(self, link: str, accusations: list[Accusation]) -> list[News]:
-        """Return the messages for the neighbour `link`: the waiting entries and fates that did not
-        come from it, and `accusations`.
-        """
         sources = self._sources
         return pages(
             [entry for peer, entry in self._entries.items() if link != sources[peer]],
@@ -201,7 +188,6 @@ def whole_pages(rows: Sequence[tuple[MemberEntry, Fate]]) -> list[SyncPage]:
 def _split(
     items: Sequence[T], size_of: Callable[[T], int], max_items: int, max_bytes: int = KIND_BYTES
 ) -> list[tuple[T, ...]]:
-    """Split items into pages of at most `max_items` items and `max_bytes` bytes."""
     result: list[tuple[T, ...]] = []
     page: list[T] = []
     size = 0

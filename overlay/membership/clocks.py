@@ -6,8 +6,7 @@ Rules kept here:
 - the result is the median of the differences. So with three or more neighbours, a single malicious
   neighbour can neither cause nor hide a difference. With an even number of readings, the middle
   value that is nearer to zero counts;
-- a reading is ignored after this machine was suspended or its clock was set. The next reading
-  arrives within CLOCK_INTERVAL_S.
+- a reading is ignored if this machine was suspended or its clock was set since then.
 
 `wall_s` is in Unix seconds.
 """

@@ -1,8 +1,7 @@
 """The digests by which two peers compare their member tables: 64 bits per bucket and per table.
 
-Heartbeats carry the whole table's digest. If it differs, the peers compare the buckets
-(`anti_entropy`). A digest is the exclusive or of the hashes of all entries, so it depends on the
-set of entries and not on their order.
+A digest is the exclusive or of one hash for each live member and each revocation, so it does not
+depend on their order.
 
 Digests detect differences between honest peers. They are not collision-resistant: an attacker can
 find entries whose hashes cancel out.
@@ -51,8 +50,7 @@ class Digests:
 
 
 def bucket_of(peer: str) -> int:
-    """The bucket that contains this peer: six bits from the first two letters of its
-    id."""
+    """The bucket that contains this peer: six bits from the first two letters of its id."""
     return 2 * _BASE32_VALUES[peer[0]] + _BASE32_VALUES[peer[1]] % 2
 
 

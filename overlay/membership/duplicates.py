@@ -1,11 +1,11 @@
 """Detects a second daemon with this peer's key, which happens if a data directory was copied.
 
-This peer may receive a member entry of itself that it did not write. That can be harmless: after a
-restart, other peers may remember a higher incarnation than this peer's disk does. This peer refutes
-such an entry by announcing an incarnation that is LEAP higher. Normal increments never get that
-far. So if a second foreign entry arrives at or above the new incarnation, it comes from a daemon
-that runs now, has the same key, and has received the refutation. No other peer can forge such an
-entry, because entries are signed.
+This peer may receive a *foreign* entry: a member entry of itself that this process did not write.
+The first can be harmless, because after a restart, other peers may remember a higher incarnation
+than this peer's disk does. This peer refutes it with an incarnation that is LEAP higher. Normal
+increments never get that far, and no other peer can forge an entry. So a second foreign entry at or
+above the new incarnation proves that a daemon with the same key runs now, and has received the
+refutation.
 
 From then on, this peer refutes at most once in ANSWER_S. Otherwise the two daemons would refute
 each other endlessly, and every refutation floods the network.
@@ -34,12 +34,10 @@ class Duplicate:
         self._answered_at = -math.inf  # when this peer last refuted an entry
 
     def hear(self, entry: MemberEntry, now: float) -> bool:
-        """Handle an entry of this peer that this peer did not write, and whose incarnation is at
-        least the current one. Returns whether to refute it now.
+        """Handle a foreign entry whose incarnation is at least the current one. Returns whether to
+        refute it now, which is always so for the first two.
         """
         is_known = self._entry is not None
-        # Only an entry after a refutation proves a duplicate. The first two entries are refuted at
-        # once, and later ones at most once in ANSWER_S.
         if self._answered_at > -math.inf:
             self._entry = entry
             self._heard_at = now

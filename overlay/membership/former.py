@@ -40,7 +40,7 @@ class Former:
     - `member`: its entry, and its state, which is dead or left;
     - `since`: the monotonic time at which its absence began;
     - `expires_at`: when its last known certificate expires, in Unix seconds;
-    - `ends_at`: when a renewed certificate would expire at the latest, in Unix seconds.
+    - `ends_at`: one certificate's lifetime after that, when the member is dropped.
 
     The last two are infinite in a network without certificates.
     """

@@ -27,10 +27,8 @@ class JobGraph:
         self._rings = rings
         self._takes_part = takes_part
         self.choice = choice
-        # The graph of the ordinary rounds.
         self.topology: Topology = make(choice, rings, takes_part, table.get, seed=seed)
-        # A second graph that computes the exact average, with one partner per round. None while
-        # this peer does not need it.
+        # None until `average_exactly` asks for it.
         self.exact: Topology | None = None
         self.but: frozenset[str] | None = None  # the members that `exact` leaves out
 
@@ -43,7 +41,6 @@ class JobGraph:
     def wanted(self) -> frozenset[str]:
         """The members to which this peer needs a link for this job."""
         links = self.topology.links(self.me)
-        # Some jobs need a link between every two of their members, and not only between partners.
         if self.choice.links_all and self._takes_part(self.me):
             links = frozenset(self.learners()) - {self.me}
         return links if self.exact is None else links | self.exact.links(self.me)
@@ -52,7 +49,7 @@ class JobGraph:
         """Build `exact` from all members of the job except those in `but`, and add its links to
         `wanted`. None removes that graph."""
         self.but = but
-        if but is None:  # an empty set is different: it builds the graph from all members
+        if but is None:
             self.exact = None
             return
         members: IsMember = lambda peer: peer not in but and self._takes_part(peer)  # noqa: E731

@@ -6,8 +6,8 @@ Rules kept here:
   connected, even if a star loses its hub or a static graph is not connected;
 - a job's mixing graph contains only the members that take part in the job. Its edges are links too,
   and jobs share their links;
-- a job can be limited to some members. These members are linked among themselves, whatever the
-  job's topology is;
+- a job can be limited to some members. These members are connected without the help of others,
+  whatever the job's topology is;
 - a member that cannot be dialled has links to its relays (`entry.relays`);
 - a relay-only member (`table.relays`) is on the rings, but in no job, and does not forward messages
   about training. So its ring neighbours also link past it: in the ring A, R, B with a relay-only R,
@@ -73,7 +73,6 @@ class Neighbourhood:
         self._added_jobs[job] = choice, members
         if not members:
             del self._added_jobs[job]
-        # The job's topology needs more rings than membership does.
         if choice.rings > MEMBERSHIP_RINGS:
             self._rings = self._build_rings(self._network_id)
         self._make_graphs()
@@ -141,10 +140,8 @@ class Neighbourhood:
 
     @property
     def all_wanted(self) -> frozenset[str]:
-        """The members that this peer should have a link to. `_wanted` caches them."""
+        """The members that this peer should have a link to."""
         if self._wanted is None:
-            # Links are needed to: the ring neighbours, this peer's clients and relays, its
-            # neighbours on the rings of participants, and its partners in each job.
             own_relays = self._table.me.relays
             clients_and_relays = filter(self._table.is_live, self.clients.union(own_relays))
             partners = (graph.wanted for graph in self._graphs.values())
@@ -173,7 +170,7 @@ class Neighbourhood:
         return self._rings.neighbours(peer, MEMBERSHIP_RINGS, self._table.is_live)
 
     def links(self, peer: str) -> frozenset[str]:
-        """The members that a member is linked to, on the rings and in the mixing graph."""
+        """The members to which `peer` needs a link, on the rings and for the first job."""
         return self.observers(peer) | self._beyond_relay_only(peer) | self.topology.links(peer)
 
     def nearby(self, peer: str, places: int = 1) -> frozenset[str]:
@@ -196,7 +193,7 @@ class Neighbourhood:
         return self._rings.order(self._table.is_live)
 
     def learners(self) -> list[str]:
-        """The members of the mixing graph, in the order of the first ring."""
+        """The members that take part in the first job, in the order of the first ring."""
         return self.main.learners()
 
     @property
@@ -206,12 +203,12 @@ class Neighbourhood:
 
     @property
     def choice(self) -> Choice:
-        """The topology of the main graph."""
+        """The name and the parameters of the first job's topology."""
         return self._choice
 
     @property
     def topology(self) -> Topology:
-        """The main mixing graph."""
+        """The first job's graph for the ordinary rounds."""
         return self.main.topology
 
     @property
@@ -228,8 +225,6 @@ class Neighbourhood:
         return rings
 
     def _make_graphs(self) -> None:
-        """Compute the graphs of all jobs anew."""
-
         def participants_among(members: frozenset[str]) -> IsMember:
             return lambda peer: peer in members and self._table.is_participant(peer)
 
@@ -248,7 +243,7 @@ class Neighbourhood:
             self._graphs[f"members of {job}"] = self._job_graph(
                 Choice(), participants_among(members)
             )
-        # Keep each job's request for an exact average; `but` has the peers that it leaves out.
+        # Keep each job's request for an exact average.
         for job in self._graphs.keys() & before.keys():
             self._graphs[job].average_exactly(before[job].but)
 
@@ -256,14 +251,12 @@ class Neighbourhood:
         return JobGraph(self._table, self._rings, choice, takes_part, seed=self._network_id)
 
     def _is_unaffected_by(self, changes: Sequence[Change]) -> bool:
-        """Whether these changes cannot affect this peer's links: every change removes a member to
-        which this peer needs no link. This never holds for very small networks, which are full
-        meshes. Nor does it hold for a topology that is not `is_local`: there, a member's partners
-        depend on its index among all members."""
+        """Whether these changes cannot affect this peer's links, because each only removes a member
+        to which this peer needs no link."""
         wanted = self._wanted
         return (
             wanted is not None
-            # In a local topology, a member that goes changes only its neighbours' links.
+            # In other graphs, a member's partners depend on its index among all members.
             and all(g.exact is None and g.topology.is_local for g in self._graphs.values())
             # With up to seven members, every member is a neighbour of every other.
             and self._table.live_count - len(self._table.relays) > 2 * MEMBERSHIP_RINGS + 1
@@ -272,6 +265,5 @@ class Neighbourhood:
         )
 
     def _is_learner(self, peer: str) -> bool:
-        """Whether a member is live, has a learner, and does not only relay."""
         entry = self._table.live_entry(peer)
         return entry is not None and entry.learner and peer not in self._table.relays

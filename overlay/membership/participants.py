@@ -28,12 +28,12 @@ class Participants:
 
     @property
     def version(self) -> int:
-        """A number that grows with every change of the table, also with that of a relay."""
+        """A number that grows with every change of the table, also of a relay-only member."""
         return self._table.version
 
     @property
     def revocations(self) -> Revocations:
-        """The known revocations of members, including those of relays."""
+        """The known revocations, including those of relay-only members."""
         return self._table.revocations
 
     @property

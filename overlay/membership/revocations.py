@@ -19,9 +19,10 @@ from collections.abc import Iterable
 from overlay.identity.certificates import Certified
 from overlay.wire.revocation import Revocation
 
-# Ten thousand revocations take 10 MB. Revocations by the authority are always accepted.
+# Ten thousand revocations take 10 MB. The authority's revocations are accepted beyond this limit.
 MAX_REVOCATIONS = 10_000
 # Limits the successors stored for one key: a member may change its key at many issuers at once.
+# The smallest ids are kept, so that all peers keep the same ones.
 MAX_SUCCESSORS = 32
 
 
@@ -59,7 +60,7 @@ class Revocations:
         return self._held[revoked, min(self._successors[revoked])]
 
     def successor(self, peer: str) -> str:
-        """A member's id after all changes of its key; '' if it is revoked."""
+        """A member's id after all changes of its key; '' if it was expelled."""
         passed = set()
         while peer and (revocation := self.get(peer)) is not None:
             passed.add(peer)
@@ -67,9 +68,8 @@ class Revocations:
         return peer
 
     def held(self, revocation: Revocation) -> Revocation | None:
-        """Return the stored revocation that `add` would replace with this revocation, or None. If
-        an id has too many successors, the smallest are kept, so that all peers keep the same
-        successors.
+        """Return the stored revocation with which this one competes, or None. That is the one with
+        the same successor or, if the member has too many successors, the one with the largest.
         """
         successors = self._successors.get(revocation.peer_id, ())
         if revocation.successor not in successors and len(successors) > MAX_SUCCESSORS:
@@ -79,9 +79,9 @@ class Revocations:
     def is_news(self, revocation: Revocation) -> bool:
         """Whether `add` would keep a revocation."""
         held = self.held(revocation)
-        if held is not None and held.key != revocation.key:  # too many successors: the smaller wins
+        if held is not None and held.key != revocation.key:  # too many successors
             return revocation.successor < held.successor
-        if held is not None:  # the same member and successor: the later expiry wins
+        if held is not None:
             return revocation.end > held.end
         # A revocation without a certificate chain is signed by the authority.
         return not revocation.chain or len(self._held) < MAX_REVOCATIONS
@@ -119,9 +119,8 @@ class Revocations:
             del self._successors[revocation.peer_id]
 
     def against(self, certified: Certified, *, known: bool) -> Revocation | None:
-        """Return the revocation that excludes a member with this certificate, or None. The member's
-        own revocation always counts. The revocation of its issuer counts only if the member is not
-        yet `known`.
+        """Return the revocation that excludes a member with this certificate, or None. For a member
+        that is not yet `known`, that may be its issuer's.
         """
         own = self.get(certified.peer_id)
         if own is not None or known:

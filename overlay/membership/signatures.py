@@ -56,11 +56,11 @@ class Signer(Protocol):
         """
 
     def goodbye(self, incarnation: int) -> tuple[Vote, ...]:
-        """This peer's signed message that it leaves."""
+        """This peer's goodbye: one vote by this peer itself, with `refused` set."""
 
     def knows(self, entry: MemberEntry) -> bool:
-        """Check whether an entry is correctly signed, with a certificate that is valid now. Returns
-        False for a certificate outside its time of validity, and raises Forged for anything worse.
+        """Verify an entry. Returns False if its certificate has expired or is not valid yet. Raises
+        Forged if the certificate, the signature or an address is wrong.
         """
 
     def has_expired(self, entry: MemberEntry) -> bool:
@@ -70,9 +70,7 @@ class Signer(Protocol):
         """Whether `observer` signed this accusation (`vote`) against `subject`."""
 
     def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
-        """Check whether `fate` says that the member has left, and has the member's own
-        signature.
-        """
+        """Whether `fate` says that the member has left, and has the member's goodbye."""
 
     def may_revoke(self, revocation: Revocation) -> bool:
         """Whether the author of a revocation signed it and may revoke that member."""
@@ -224,7 +222,6 @@ class MemberSigner:
         return is_signed(key, vote.signature, ACCUSATION, self.network, words)
 
     def has_left(self, entry: MemberEntry, fate: Fate) -> bool:
-        # A goodbye has the form of exactly one vote, by the member itself, with `refused` set.
         words = (fate.peer_id, fate.incarnation)
         claims = [(vote.observer, vote.incarnation, vote.refused) for vote in fate.votes]
         if fate.state is not State.LEFT or claims != [(*words, True)]:

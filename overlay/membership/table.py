@@ -1,8 +1,7 @@
 """The member table, in which each peer keeps the entries and fates of all members of its network.
 
 Rules kept here:
-- `merge` accepts any entry, and `judge` any fate. Both return the change, or None if nothing is
-  new;
+- `merge` applies an entry, and `judge` a fate. Neither checks signatures (see `verification`);
 - a member raises its incarnation with every change of its entry, and the highest incarnation wins;
 - this peer refutes any fate of itself with a higher incarnation, unless it has really left;
 - the digest covers only live members and revocations, because peers may forget a dead member at
@@ -35,9 +34,8 @@ from overlay.wire.revocation import Revocation
 
 # For this time, jobs and users still see an absent member, and new members learn of it.
 FORGET_S = 24 * 3600.0
-# An honest incarnation never reaches this limit. Higher incarnations are rejected, so that a member
-# can always refute a false claim: a fate must be below this limit, and the refuting entry may
-# equal it.
+# An honest incarnation never reaches this limit. A fate must be below it, while an entry may equal
+# it. So a member can always refute a false claim.
 MAX_HEARD_INCARNATION = 2**52
 
 
@@ -211,21 +209,18 @@ class Membership:
     def testimony(self, peer: str) -> Fate | None:
         """A member's fate in a form that others can verify; None if it is alive or revoked.
 
-        The votes for a death or a leave are lost at a restart, or other peers may not know their
-        authors. In these cases this peer adds its own signed vote, so that a neighbour with an old
-        table can count the death. It does not sign for a member in `unchecked`, which it has never
-        dialled itself.
+        A neighbour with an old table needs signed votes to accept a death. But the votes are lost
+        at a restart, and the neighbour may not know authors that are no longer live. In these cases
+        this peer adds its own vote, unless the member is in `unchecked`.
         """
         fate = self._fates.get(peer)
         if fate is None or fate.state is State.REVOKED:
             return None
-        # A suspicion is passed on as it is. So is a leave that the member itself has signed.
         if fate.is_live or (fate.state is State.LEFT and fate.votes):
             return fate
         if peer in self.unchecked:
             return fate
         authors = {vote.observer for vote in fate.votes}
-        # No further vote is needed if this peer has voted, or if enough voters are still live.
         if self.my_id in authors or sum(map(self.is_live, authors)) >= AGREEING:
             return fate
         incarnation = self._entries[peer].incarnation
@@ -249,9 +244,7 @@ class Membership:
         return {peer for peer, entry in self._entries.items() if through_me in entry.addresses}
 
     def differing(self, their_digests: Sequence[int]) -> list[int]:
-        """Return the indices of the buckets for which another peer's digests differ from
-        this peer's.
-        """
+        """The indices of the buckets in which another peer's table differs from this one."""
         return [
             bucket for bucket, digest in enumerate(self.digests) if digest != their_digests[bucket]
         ]
@@ -284,18 +277,13 @@ class Membership:
             return None
         if peer == self.my_id:
             return self._on_own_entry(entry, now)
-        # Another member's entry must be newer than the stored one. The exception is an entry that
-        # replaces an absent member's expired certificate.
         is_revived = held is not None and self._revives(held, entry)
         if held is not None and entry.incarnation <= held.incarnation and not is_revived:
             return None
         if entry.incarnation > MAX_HEARD_INCARNATION:
             return None
-        # An old entry of a former member brings it back only as dead or left, which is no news.
         if held is None and self._reinstate(entry, now):
             return None
-        # The digest covers live members only: take the old entry out here, and put the new entry in
-        # below.
         before = None if held is None else self._state_of(peer)
         if held is not None and peer not in self._not_live_since:
             self._toggle_in_digest(held)
@@ -305,7 +293,7 @@ class Membership:
         else:
             self.relays.discard(peer)
         fate = self._fates.get(peer)
-        # An entry that is newer than the member's fate refutes that fate: the member is alive.
+        # A newer entry refutes the member's fate.
         if fate is not None and (fate.incarnation < entry.incarnation or is_revived):
             del self._fates[peer]
             self._not_live_since.pop(peer, None)
@@ -323,10 +311,8 @@ class Membership:
         if fate.state is State.REVOKED or peer in self._revocations:
             return None  # only `revoke` changes the state of a revoked member
         if peer == self.my_id:
-            # A claim that this peer has failed is not stored, but refuted.
             return None if self.has_left else self._refute(fate.incarnation)
         held = self._fates.get(peer)
-        # A fate replaces another only with a higher incarnation, or with a more severe state.
         if not fate.graver_than(held):
             return None
         self._fates[peer] = fate
@@ -364,8 +350,6 @@ class Membership:
         for fate in fates:
             peer = fate.peer_id
             entry = entries.get(peer)
-            # The fast path: another member, which has no fate yet and is not revoked, has died in
-            # its current incarnation.
             if (
                 entry is not None
                 and entry.incarnation == fate.incarnation
@@ -409,12 +393,11 @@ class Membership:
             self._digests.toggle_revocation(revocation)
             self.version += 1
         # Keep the former members if this peer's own certificate seems to have expired too, because
-        # its clock may be wrong. `end` drops the expired ones, and tells whether there were any.
+        # its clock may be wrong.
         if not self.has_expired(self.me) and self.former.end(unix_s):
             self.version += 1
 
     def _expel(self, entry: MemberEntry, now: float) -> Change:
-        """Give a member the state "revoked"."""
         peer = entry.peer_id
         before = self._state_of(peer)
         self._fates[peer] = Fate(peer, entry.incarnation, State.REVOKED)
@@ -422,7 +405,6 @@ class Membership:
         return Change(entry, State.REVOKED, before)
 
     def _mark_not_live(self, entry: MemberEntry, now: float) -> None:
-        """Count a member as not live from `now` on, and take it out of the digest if it was in."""
         was_live = self._not_live_since.pop(entry.peer_id, None) is None
         if was_live:
             self._toggle_in_digest(entry)
@@ -463,7 +445,6 @@ class Membership:
         return old
 
     def _is_valid_relay(self, peer: str) -> bool:
-        """Whether a member is relay-only, is not revoked, and has a certificate that is valid."""
         if peer not in self.relays or peer in self._revocations:
             return False
         return not self.has_expired(self._entries[peer])
@@ -494,9 +475,7 @@ class Membership:
         return held.peer_id in self._not_live_since and self._is_renewed(held, entry)
 
     def _is_renewed(self, held: MemberEntry, entry: MemberEntry) -> bool:
-        """Check whether `entry` has a valid certificate in place of the expired certificate in
-        `held`.
-        """
+        """Whether `entry` has a valid certificate in place of the expired one in `held`."""
         if held.chain == entry.chain or not self.has_expired(held):
             return False
         try:
@@ -508,14 +487,11 @@ class Membership:
         """Handle an entry of this peer itself that another peer has sent. It is never stored.
 
         A different entry comes from before a restart, or from a second process with the same key.
-        Unless its incarnation is lower, this peer refutes it.
+        `duplicates` tells the two apart, and decides when to refute the entry.
         """
         current = self.me
         if entry == current or entry.incarnation < current.incarnation or self.has_left:
             return None
-        # Two processes with one key would refute each other endlessly, so `duplicate` limits the
-        # rate. Normal changes never add as much as LEAP, so an entry that outbids this refutation
-        # proves that a second process runs.
         is_due = self.duplicate.hear(entry, now)
         return self._refute(entry.incarnation, by=LEAP) if is_due else None
 
@@ -546,8 +522,7 @@ class Membership:
         return self._entries
 
     def _toggle_in_digest(self, entry: MemberEntry) -> None:
-        """Add an entry to the digests, or remove it if they contain it. The digests combine hashes
-        by XOR, so the same call does both. Call it whenever a member becomes live or stops being
-        live, and for both the old and the new entry of a live member.
+        """Add an entry to the digests, or remove it if they contain it. Call this whenever a member
+        becomes live or stops being live, and for both the old and the new entry of a live member.
         """
         self._digests.toggle(entry.peer_id, entry.incarnation)

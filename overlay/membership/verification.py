@@ -2,9 +2,7 @@
 
 Rules kept here:
 - an item that changes nothing, because it is old or known, is dropped before its signature is
-  checked. A check takes a tenth of a millisecond, and every message arrives several times. Two such
-  items are kept unchecked: a death or departure that this peer's table has in exactly that form,
-  and an old entry, from a neighbour's table, of a member that is dead here;
+  checked. A check takes a tenth of a millisecond, and every message arrives several times;
 - a forgery ends the link to its sender (`Forged`), because honest peers verify before they forward;
 - an accusation by an unknown observer cannot be checked, and is dropped. An entry whose certificate
   is not valid now is dropped too, and so is a new accusation by a member whose certificate has
@@ -38,8 +36,7 @@ def believed(
 ) -> LinkMessage:
     """Verify a message, and return it without the dropped items. Raises Forged.
 
-    `is_news` tells whether an accusation would change anything. Other accusations are dropped
-    before their signatures are checked.
+    `is_news` tells whether an accusation would change anything.
     """
     match message:
         # The entries are verified first, because the fates and accusations of the same message may
@@ -56,7 +53,6 @@ def believed(
                 fates=_fates(message.fates, signer, known),
                 accusations=_accusations(news, signer, known),
             )
-        # A part of the neighbour's table, sent to repair differences between the two tables.
         case SyncPage():
             entries = _entries(message.records, signer, table)
             fates = _fates(message.fates, signer, _Known(table, entries))
@@ -90,17 +86,12 @@ class _Known:
 def _entries(
     entries: tuple[MemberEntry, ...], signer: Signer, table: Membership
 ) -> tuple[MemberEntry, ...]:
-    """Return the entries that would change the table and have a valid signature and certificate.
-    Entries of unknown members with a revoked issuer are dropped. Raises Forged.
-    """
     try:
         return tuple(
             entry
             for entry in entries
-            # The cheap test comes first. `signer.knows` then verifies the signature, and is False
-            # if the certificate is not valid now.
             if table.would_learn(entry)
-            and signer.knows(entry)
+            and signer.knows(entry)  # verifies the signature and the certificate
             and not _has_revoked_issuer(entry, table)
         )
     except BadCertificate as error:
@@ -108,7 +99,6 @@ def _entries(
 
 
 def _is_disputed(entry: MemberEntry, table: Membership) -> bool:
-    """Check whether the entry is not new, and its member is absent in this peer's table."""
     return table.state(entry.peer_id) in (State.DEAD, State.LEFT) and not table.would_learn(entry)
 
 
@@ -122,32 +112,28 @@ def _has_revoked_issuer(entry: MemberEntry, table: Membership) -> bool:
 
 
 def _fates(fates: tuple[Fate, ...], signer: Signer, known: _Known) -> tuple[Fate, ...]:
-    """Verify each fate with `_fate`, and return those that are not dropped. Raises Forged."""
     checked = (_fate(fate, signer, known) for fate in fates)
     return tuple(fate for fate in checked if fate is not None)
 
 
 def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
     """Verify one fate. Returns it with only its valid votes, or None to drop it. Raises Forged."""
-    # The table has exactly this death or departure already, so no signature needs a check.
+    # The table has this death or departure already, so it is kept without a check.
     if not fate.is_live and known.table.fates.get(fate.peer_id) == fate:
         return fate
-    # A revocation must come as a signed `Revocation`, and never as a fate.
     if fate.state is State.REVOKED:
         raise Forged("a revocation without a signature")
     entry = known.get(fate.peer_id)
     # The member has refuted this fate since, with a higher incarnation.
     if entry is not None and fate.incarnation < entry.incarnation:
         return None
-    # A member that leaves signs that itself, so this fate needs no votes.
     if fate.state is State.LEFT:
         if entry is None:
             return None
         if not signer.has_left(entry, fate):
             raise Forged(f"a goodbye that {short(fate.peer_id)} did not sign")
         return fate
-    # The fate says suspect or dead. Drop it if the member is unknown, or if the fate's incarnation
-    # is ahead of the member's, which no honest peer sends. Otherwise keep it, with its valid votes.
+    # The fate says suspect or dead, so the rules for accusations apply.
     if entry is None or fate.incarnation > entry.incarnation:
         return None
     votes = tuple(v for v in fate.votes if _is_vote_valid(fate.peer_id, v, signer, known))
@@ -157,7 +143,6 @@ def _fate(fate: Fate, signer: Signer, known: _Known) -> Fate | None:
 def _accusations(
     accusations: Iterable[Accusation], signer: Signer, known: _Known
 ) -> tuple[Accusation, ...]:
-    """Return the valid accusations whose observer's certificate has not expired. Raises Forged."""
     return tuple(
         accusation
         for accusation in accusations
@@ -168,11 +153,7 @@ def _accusations(
 
 
 def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> bool:
-    """Verify an observer's vote against the member `subject`.
-
-    Returns False if either member is unknown, or if the vote is about another incarnation than the
-    subject's current one. Raises Forged if the observer has not signed the vote.
-    """
+    """Whether to keep an observer's vote against the member `subject`. Raises Forged."""
     entry = known.get(subject)
     observer = known.get(vote.observer)
     if entry is None or observer is None or vote.incarnation != entry.incarnation:
@@ -185,9 +166,6 @@ def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> b
 def _revocations(
     revocations: tuple[Revocation, ...], signer: Signer, table: Membership
 ) -> tuple[Revocation, ...]:
-    """Return the revocations that are new to this peer, and have not ended yet. Raises Forged if
-    the author of a new revocation had no right to it.
-    """
     news = tuple(filter(table.revocations.is_news, revocations))
     for revocation in news:
         if not signer.may_revoke(revocation):

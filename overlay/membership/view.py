@@ -1,9 +1,7 @@
 """Keeps the member table, the graphs of links and the outbox for news consistent with each other.
 
-Rules kept here:
-- all changes of the table go through this module, which updates the graphs, queues the news for the
-  neighbours, and reports it to the user;
-- a claim that this peer itself is suspect, dead or has left is never accepted, but refuted.
+Changes of the table go through `Knowledge`, which updates the graphs, queues the news for the
+neighbours, and reports it to the user.
 """
 
 from __future__ import annotations
@@ -43,9 +41,7 @@ class Knowledge:
         self._has_refuted = False
 
     def listen(self, tell: Listener) -> None:
-        """Register the function that is called as `tell(changes, now)` after each change of the
-        table.
-        """
+        """Register the function that gets the table's changes, as `tell(changes, now)`."""
         self._listener = tell
 
     def remember(self, members: Iterable[Member], now: float) -> None:
@@ -78,14 +74,14 @@ class Knowledge:
         self.graph.follow([change for change in changes if change is not None])
 
     def learn(self, entry: MemberEntry, source: str, now: float) -> None:
-        """Merge a member's entry. `source` is the neighbour that sent it ('' if none did)."""
+        """Merge a member's entry, and forward it if it is new."""
         change = self.table.merge(entry, now)
         if change is not None:
             self._spread_entry(change, source, now)
 
     def judge(self, fates: Iterable[Fate], source: str, now: float, *, tell: bool = True) -> None:
-        """Apply fates to the table. `source` is the neighbour that sent them, or ''. With
-        `tell=False` they are not forwarded, because the other peers derive them on their own.
+        """Apply fates to the table, and forward the new ones. `tell=False` forwards none, and is
+        for fates that the other peers derive on their own.
         """
         changes = self.table.judge_many(fates, now)
         me = self.table.my_id
@@ -145,7 +141,6 @@ class Knowledge:
         self.reports.append(Report(kind, {**about, **data}))
 
     def _spread_entry(self, change: Change, source: str, now: float) -> None:
-        """Queue a changed entry for the neighbours, and update the graphs."""
         # This peer's refutation goes to all neighbours, including the one that sent the claim.
         is_own = change.entry.peer_id == self.table.my_id
         self.outbox.add_entry(change.entry, "" if is_own else source)
