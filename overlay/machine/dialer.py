@@ -11,10 +11,8 @@ Rules kept here:
 - of two neighbours, one dials at once, and the other only after `courtesy_s`. A hidden peer dials
   first; otherwise the peer with the lower id does. This avoids double links, and still works if
   only one of the two can dial;
-- a lost link is dialled again at once. But if the link ended right after it was opened, the dial
-  waits;
-- the first dial after a lost link has a short timeout and is repeated at once, because a dying
-  process may still accept a connection;
+- the first dial after a lost link is *quick*: it has a short timeout and is repeated at once,
+  because a dying process may still accept a connection;
 - seeds are dialled while this peer has no link at all, and once for each call of `ask`. While this
   peer has links, a seed is dialled as rarely as an absent member, until the member at its address
   is live;
@@ -48,7 +46,7 @@ class _Attempt:
     at: float
     # The wait after the next failure.
     wait_s: float
-    quick: bool = False  # the first dial after a lost link: short timeout, repeated at once
+    quick: bool = False  # whether the next dial is quick
 
 
 @dataclass(slots=True)
@@ -96,7 +94,7 @@ class Dialler:
         self._queued_checks: dict[str, tuple[int, bool]] = {}
         self._running_checks: set[str] = set()  # the members that a check is dialling now
         self._next_check_at = now  # the earliest time to start another check
-        # When absent members are dialled next, to heal a split of the network.
+        # When absent members are dialled next.
         self._heal_at = now + self._jitter(profile.heal_s)
         self._redials = Redials(table, profile, rng)
 
@@ -123,9 +121,7 @@ class Dialler:
         self._seeds[address] = _Seed(now, self._profile.redial_first_s)
 
     def remembered(self) -> None:
-        """Schedule the dials of absent members, after the stored member table was loaded at a
-        restart.
-        """
+        """Schedule the dials of absent members, after the stored table was loaded at a restart."""
         self._redials.start()
 
     def tell_seeds(self) -> None:
@@ -146,16 +142,12 @@ class Dialler:
         self._attempts[peer] = _Attempt(now + self._jitter(wait_s), wait_s)
 
     def hurry(self, peer: str, now: float) -> None:
-        """Dial a member now, without waiting for it to dial first. This is used when other peers
-        accuse the member.
-        """
+        """Dial a member now, without waiting for it to dial first, unless a dial is scheduled."""
         if peer not in self._attempts:
             self._attempts[peer] = _Attempt(now, self._profile.redial_first_s)
 
     def look(self, peer: str) -> None:
-        """Schedule one dial to check whether a member is alive. The dial is skipped if the member's
-        state changes first.
-        """
+        """Schedule a check of a member. It is skipped if the member's state changes first."""
         self._queued_checks[peer] = self._incarnation_and_liveness(peer)
 
     def is_retry(self, target: str) -> bool:
@@ -174,18 +166,14 @@ class Dialler:
             self._seeds[target].member = peer
 
     def failed(self, target: str, now: float, *, crossed: bool = False) -> bool:
-        """Schedule the next dial after a failure. It comes soon if the dials have `crossed`.
-
-        Returns whether the failed dial was the first after a lost link. That dial has a short
-        timeout, so only a refused connection is evidence of a failure.
-        """
+        """Schedule the next dial after a failure. Returns whether the failed dial was quick."""
         self._end_dial(target)
-        # The seed's id is unknown, because its own dial makes the link. Enter this peer's id, which
-        # is always live, so that the seed is not dialled again as if its member were absent.
+        # After crossed dials, the link comes from the seed's dial, so `linked` cannot tell which
+        # member is at this address. Enter this peer's id, which is live, to prevent retries.
         if crossed and target in self._seeds and not self._seeds[target].member:
             self._seeds[target].member = self._table.my_id
         attempt = self._attempts.get(target) or self._seeds.get(target)
-        if attempt is None:  # dials that verify a member or seek an absent member are not repeated
+        if attempt is None:  # checks and dials of absent members are not repeated
             return False
         if attempt.quick:
             attempt.quick = False
@@ -233,9 +221,7 @@ class Dialler:
         return [dial for peer in ready if (dial := self._dial_member(peer, now)) is not None]
 
     def _dials_before(self, peer: str) -> bool:
-        """Check whether this peer dials first. A peer that others cannot reach, and so announces
-        relays, opens the link itself. If both or neither are such peers, the lower id dials first.
-        """
+        """Whether this peer dials first. A peer counts as hidden if it announces relays."""
         me = self._table.me
         entry = self._table.get(peer)
         i_have_relays = bool(me.relays)
@@ -245,9 +231,6 @@ class Dialler:
         return me.peer_id < peer
 
     def _due_seeds(self, now: float, *, alone: bool) -> list[Dial]:
-        """Return the dials of seeds that are due. A seed that is not needed now is considered again
-        after `heal_s`.
-        """
         dials = []
         for address, seed in self._seeds.items():
             # A live member has this address, so the seed is in the network already.
@@ -266,24 +249,19 @@ class Dialler:
         return dials
 
     def _is_retry_due(self, address: str, seed: _Seed, now: float) -> bool:
-        """Whether to dial a seed although this peer has links. If so, schedule the next such
-        dial."""
+        """Whether to retry a seed now. Also schedules its first or next retry."""
         if self._table.is_live(seed.member) or self._table.holder(address) is not None:
             seed.absent_since = seed.retry_at = math.inf
             return False
         is_due = now >= seed.retry_at
         is_newly_absent = seed.retry_at == math.inf
         if is_due or is_newly_absent:
-            # Schedule the next retry. The longer the absence has lasted, the longer the wait.
             seed.absent_since = min(seed.absent_since, now)
             wait_s = self._profile.redial_absent_s(now - seed.absent_since)
             seed.retry_at = now + self._jitter(wait_s)
         return is_due
 
     def _due_check(self, now: float) -> list[Dial]:
-        """Return at most one dial that verifies a randomly chosen member. Scheduled checks of
-        members whose state has changed meanwhile are dropped.
-        """
         if (
             not self._queued_checks
             or now < self._next_check_at
@@ -312,7 +290,6 @@ class Dialler:
         self._running_checks.discard(target)
 
     def _due_absent(self, now: float, *, alone: bool) -> list[Dial]:
-        """Return the dials of absent members, about once in `heal_s`."""
         if now < self._heal_at:
             return []
         self._heal_at = now + self._jitter(self._profile.heal_s)
@@ -338,8 +315,7 @@ class Dialler:
         # A dial through a relay takes longer, so it never gets the short timeout.
         quick = attempt is not None and attempt.quick and not any(map(is_relayed, addresses))
         timeout_s = self._profile.quick_dial_s if quick else self._profile.dial_timeout_s
-        # A relayed dial passes three busy machines and their lines, so each failure gives it more
-        # time.
+        # Any of the three machines of such a dial may be busy, so each failure gives it more time.
         if attempt is not None and any(map(is_relayed, addresses)):
             timeout_s += attempt.wait_s - self._profile.redial_first_s
         return Dial(peer, addresses, timeout_s)

@@ -24,7 +24,7 @@ class LinkUp:
     - `entry`: that member's entry;
     - `digest`: the digest of that member's table;
     - `target`: the target of this peer's Dial; '' if the other peer dialled;
-    - `instance`: random bytes that change when the other peer's process restarts;
+    - `instance`: the other peer's instance;
     - `way`: whether the connection is direct, hole-punched or relayed;
     - `relays`: whether the other peer forwards connections between other members.
     """
@@ -60,9 +60,7 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class DialFailed:
-    """A Dial of `target` has failed. `crossed` is true if the cause is that the target is dialling
-    this peer at the same time.
-    """
+    """A Dial of `target` has failed. `crossed` is true if the cause is that two dials crossed."""
 
     target: str
     outcome: DialOutcome

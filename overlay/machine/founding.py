@@ -25,8 +25,7 @@ from overlay.wire.messages import MAX_SAID_S, Candidacy
 # The age that each hop adds to a candidacy, as a fraction of `wait_s`. It must exceed the time of a
 # transmission, or two peers would keep the information fresh for each other forever.
 HOP_FRACTION = 1 / 10
-# A lower id is forgotten after this multiple of `wait_s` without a message from the peer with that
-# id.
+# After this multiple of `wait_s` without a message, a peer counts as gone.
 GONE_AFTER = 2.0
 
 
@@ -43,7 +42,7 @@ class Founding:
         self._lowest_sent_at = math.inf  # when the peer with the lowest id last sent its candidacy
         # The first contact, or the last change of the lowest id; infinity before any contact.
         self._stable_since = math.inf
-        self._met_at = -math.inf  # the last contact
+        self._met_at = -math.inf  # the last contact with another homeless peer
         # No peer may found a network before this time.
         self._hold_until = -math.inf
         self._unreachable: set[str] = set()  # the seeds that do not answer
@@ -95,7 +94,6 @@ class Founding:
         if self._unreachable or self._stable_since == math.inf:
             return math.inf
         found_at = max(self._stable_since + self._wait_s, self._hold_until)
-        # A peer that has lost contact with all others by then does not found a network.
         has_contact = found_at <= self._met_at + GONE_AFTER * self._wait_s
         return found_at if has_contact else math.inf
 
@@ -105,7 +103,6 @@ class Founding:
         return self._lowest == self._my_id and now >= self.due_at()
 
     def _forget_gone(self, now: float) -> None:
-        """Forget a lower id whose peer has sent nothing for too long."""
         if self._lowest != self._my_id and now >= self.due_at():
             self._lowest = self._my_id
             self._lowest_sent_at = math.inf

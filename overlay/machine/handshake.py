@@ -53,7 +53,6 @@ def version_refusal(hello: Hello, me: MemberEntry) -> Refuse | None:
     This is checked first, because the other fields may mean something else in another version. The
     reason names both peers, because the users of both read it.
     """
-    # The author speaks the versions from `oldest` to `hello.version`.
     oldest = hello.oldest or hello.version
     if hello.version >= OLDEST_VERSION and oldest <= PROTOCOL_VERSION:
         return None
@@ -95,7 +94,6 @@ def refusal(
         return Refuse("busy", "this peer is joining another itself; try again")
     if not machine.admits(author):
         return Refuse("busy", "this peer has as many newcomers as it takes at a time; try again")
-    # If two peers dial each other at once, the dial of the lower id wins.
     if machine.prefers_own_dial(author, hello.instance, now):
         return Refuse("duplicate", "there is a link already")
     return None
@@ -117,11 +115,10 @@ def objection(
 
 
 def is_wrong_member(target: str, answering: str, table: Membership) -> bool:
-    """Check whether to end a dial of `target`, because a different live member answers at its
-    address.
+    """Whether to end a dial of `target`, because a different live member answers at its address.
 
-    If the member that answers is not live in the table, the link is accepted, because this may be
-    the only known address of that member.
+    A link to a member that is not live in the table is accepted, because this may be its only known
+    address.
     """
     return is_id(target) and answering != target and table.is_live(answering)
 
@@ -147,7 +144,6 @@ def revocation_of(entry: MemberEntry, table: Membership) -> Revocation | None:
     revocations = table.revocations
     if not revocations or not entry.chain:
         return revocations.get(entry.peer_id)
-    # The revocation of its issuer excludes a member too, but only one that is not known yet.
     known = table.get(entry.peer_id) is not None
     return revocations.against(read_chain(entry.chain), known=known)
 

@@ -22,7 +22,8 @@ from overlay.addresses import Way
 from overlay.detection.local_health import LocalHealth
 from overlay.timing import Profile
 
-# A guest link stays open for at most this many heartbeats while the two tables differ.
+# A guest may stay for this many heartbeats, to learn the members and open its own links. Without a
+# limit, a guest whose table never matches would keep its slot for ever, and block new members.
 GUEST_BEATS = 20
 # Two tables that keep changing are repaired after they have differed for this many heartbeats.
 DIFFERENT_BEATS = 5
@@ -35,12 +36,11 @@ LATE_DECAY = 0.95
 class LinkState:
     """One link."""
 
-    # The timing of the neighbour's heartbeats.
     pulse: Pulse
     up_since: float
     dialled: bool = False  # whether this peer has dialled the link
-    instance: bytes = b""  # changes when the neighbour's process restarts
-    way: Way = "direct"  # a relayed link also ends if its relay fails
+    instance: bytes = b""
+    way: Way = "direct"
     relays: bool = False  # whether the peer relays connections for others
     last_beat_at: float = math.inf  # when the last heartbeat arrived; infinity before the first
     late_s: float = 0.0  # the longest recent delay of a heartbeat
@@ -159,9 +159,9 @@ class Links:
 
     def _silent_at(self, link: LinkState) -> float:
         """Return the time from which a link counts as silent. It is the latest of three times:
-        - the normal timeout, times Lifeguard's multiplier (`patience`);
-        - the timeout of a profile whose round-trip time is the delay that was really observed, in
-          this process or on this link;
+        - the normal timeout, multiplied by `patience`, which grows if this peer is slow;
+        - the timeout computed from the measured delay of this process or this link, in place of the
+          profile's round-trip time;
         - the end of the pause that begins when most neighbours fall silent together.
         """
         observed = self._profile.observed(max(self._health.trip_s, link.late_s))
@@ -207,8 +207,6 @@ class Links:
         """
         has_all_wanted = wanted <= self._links.keys()
         wait_s = self._profile.settled_s if has_all_wanted else self._profile.drain_s
-        # Without this limit, a guest whose table never matches would keep its slot for ever, and
-        # block new members.
         longest_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
         self.drain_at = math.inf
@@ -221,7 +219,6 @@ class Links:
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
             close_at = link.unwanted_since + wait_s
-            # Only the dialling end closes early, and only when it has all its wanted links.
             if not (has_all_wanted and link.dialled):
                 close_at = max(close_at, link.up_since + longest_s)
             if now >= close_at:
@@ -231,7 +228,6 @@ class Links:
         return drained
 
     def _schedule_check(self, link: LinkState) -> None:
-        """Make sure that `look_at` is no later than this link's timeout."""
         self.look_at = min(self.look_at, self._silent_at(link))
 
 
@@ -268,8 +264,7 @@ class Pulse:
     deviation_s: float
 
     def beat(self, now: float) -> None:
-        """A heartbeat arrived at `now`. Other messages change only `last_heard_s`: they prove that
-        the peer is alive."""
+        """Update the estimates with a heartbeat that has arrived at `now`."""
         gap = max(0.0, now - self.last_heard_s)
         self.deviation_s += DEVIATION_GAIN * (abs(gap - self.mean_gap_s) - self.deviation_s)
         self.mean_gap_s += MEAN_GAIN * (gap - self.mean_gap_s)

@@ -64,7 +64,6 @@ class Linking:
         self._missed = detector.missed
         self._dialler = dialler
         self._founding = founding
-        # Knows which members this peer can dial (`reach.others`).
         self._reach = reach
         self._tables = tables
         self._profile = profile
@@ -76,7 +75,7 @@ class Linking:
         self._reconciled = None
 
     def on_link_up(self, event: LinkUp, now: float) -> None:
-        """Note a new link. Send the other peer any entry or fate of itself that it must refute."""
+        """Tell each part of the machine of a new link, and send what the other peer must know."""
         peer = event.entry.peer_id
         was_not_live = not self._table.is_live(peer)
         # This peer has dialled one member, and another member has answered at that address. For the
@@ -84,11 +83,9 @@ class Linking:
         if is_id(event.target) and event.target != peer:
             self.on_dial_failed(DialFailed(event.target, "unreachable", "another answers"), now)
         wanted = self._graph.all_wanted
-        # If this peer had fewer than half of its wanted links, it was probably cut off. Guests are
-        # not counted.
+        # If this peer had fewer than half of its wanted links, it was probably cut off.
         if 2 * (len(self._links) - self._links.guests(wanted)) < len(wanted):
             self._detector.reconnected(now)
-        # Tell each part of the state machine about the link.
         self._links.up(
             peer,
             now,
@@ -123,8 +120,7 @@ class Linking:
         link = self._remove(event.peer, lost=not event.orderly, now=now)
         if link is None:
             return
-        # A link that has ended within one heartbeat is dialled again after a pause. A link that was
-        # lost later is dialled at once. After an orderly close, `reconcile` decides.
+        # After the orderly close of an older link, `reconcile` decides whether to dial.
         if self._table.is_live(event.peer):
             if now - link.up_since < self._profile.heartbeat_s:
                 self._dialler.broken(event.peer, now)
@@ -147,9 +143,7 @@ class Linking:
             self._not_found(target, refused=event.outcome == "refused", now=now)
 
     def _on_seed_failed(self, event: DialFailed, *, is_retry: bool) -> None:
-        """Handle a failed dial of a seed.
-        `is_retry` is true for the rare dials that go on after this peer has joined.
-        """
+        """`is_retry` is true for the rare dials that go on after this peer has joined."""
         seed = event.target
         has_answered = event.outcome == "declined"
         if has_answered:
@@ -161,7 +155,6 @@ class Linking:
             self._known.report("dial.failed", "", address=seed, reason=event.reason)
 
     def _not_found(self, peer: str, *, refused: bool, now: float) -> None:
-        """Handle a failed dial of a member, and accuse the member if the failure is evidence."""
         self._detector.disputes.not_found(peer, now)
         entry = self._table.live_entry(peer)
         if entry is None:
@@ -172,9 +165,9 @@ class Linking:
         if refused:
             others.refused(peer)
         others.missed(peer, entry.incarnation)
-        # A failed dial is evidence only if the address is known to work: this peer, or the author
-        # of another accusation, has reached it before. Otherwise the member may be behind a router,
-        # and gets time to dial this peer (`accuse_absent`).
+        # A failed dial is evidence only if the address is known to work: this peer has reached it
+        # before, or an observer that has reached it now reports a refusal. Otherwise the member may
+        # be behind a router, and gets time to dial this peer (`accuse_absent`).
         if self._reach.is_reached(peer) or self._detector.is_refusing(peer):
             self._detector.accuse(peer, refused=refused, now=now)
         # This member is not a direct ring neighbour, so it has no reason to dial this peer. Do not
@@ -231,7 +224,7 @@ class Linking:
         wanted = self._missed.sought
         # `sought` returns the same object for as long as it has not changed.
         if wanted is self._reconciled and not is_timer_due:
-            return  # a message arrived that did not change the neighbours
+            return
         for peer in self._links.drained(wanted, now):
             self._close(peer, "not a neighbour", lost=False, now=now)
         missing = [peer for peer in wanted if peer not in self._links]
@@ -244,8 +237,8 @@ class Linking:
         self._reconciled = wanted
 
     def tell_revoked(self, peer: str, revocation: Revocation, now: float) -> None:
-        """Close a link because one of its ends is revoked."""
-        self.send(peer, Revoked((revocation,)))  # tell the peer why the link closes
+        """Close a link because one of its ends is revoked, and tell the other end why."""
+        self.send(peer, Revoked((revocation,)))
         self._close(peer, "revoked", lost=False, now=now)
 
     def ask_for_table(self, peer: str, now: float) -> None:

@@ -102,9 +102,7 @@ class OverlayMachine:
         self._detector = Detector(
             self._known, profile, now, signer=signer, is_linked=lambda peer: peer in self._links
         )
-        # Compares this peer's member table with a neighbour's, and repairs the differences.
         self._tables = AntiEntropy(self._known, profile)
-        # Decides which peer founds the network, while this peer has none.
         self._founding = Founding(me.peer_id, profile.founding_s)
         self._links = Links(profile, self._detector.health)
         self._dialler = Dialler(self.table, profile, rng, now, links=self._links)
@@ -154,8 +152,7 @@ class OverlayMachine:
         link = self._links.get(peer)
         if link is None:
             return self._dialler.has_just_dialled(peer, now)
-        # This peer's own dial has just opened a link to the same process, so the two dials have
-        # crossed. Otherwise the incoming link replaces a link that is probably broken.
+        # If this peer's own dial has just opened a link to the same process, the two have crossed.
         return link.dialled and link.instance == instance and now - link.up_since < RACE_S
 
     def yields_own_dial(self, peer: str, instance: bytes, now: float) -> bool:
@@ -163,7 +160,6 @@ class OverlayMachine:
         that `peer` dialled. On a slow connection both dials can be accepted; if each peer then kept
         its own, each would close the other's."""
         link = self._links.get(peer)
-        # Give way only to an incoming link of a peer with a lower id, and not to a relayed link.
         if link is None or link.dialled or link.way == "relayed" or self.table.my_id < peer:
             return False
         return link.instance == instance and now - link.up_since < RACE_S
@@ -236,8 +232,8 @@ class OverlayMachine:
         it is not an event.
         """
         link = self._links.get(peer)
-        # Ignore the message after a stall of this process. The next event adds the stall to each
-        # link's time of its last message (`_excuse_stall`), which would move `now` into the future.
+        # After a stall of this process, the next event adds the stall to the time of each link's
+        # last message (`_excuse_stall`). This message's time would then lie in the future.
         if link is not None and not self._detector.health.is_held_up(now - self._wake_at):
             self._links.heard(link, now, beat=False)
 
@@ -255,7 +251,6 @@ class OverlayMachine:
         """Exclude a member. `source` is the neighbour that sent the revocation ('' for this peer).
         The next `handle` returns the effects."""
         revoked_peers = self._known.revoke(revocation, source, now) or []
-        # If this peer itself is revoked, it closes all its links.
         if self.table.my_id in revoked_peers:
             revoked_peers = list(self._links)
         for peer in revoked_peers:
@@ -318,15 +313,11 @@ class OverlayMachine:
         self._detector.listen(now)
         match message:
             case Heartbeat():
-                # A heartbeat carries the digest of the sender's table. If the digests keep
-                # differing, compare the tables.
                 if self._links.differs(link, message.digest, self.table.digest, now):
                     self._linking.ask_for_table(peer, now)
             case News():
                 self._on_news(peer, message, now)
             case SyncRequest():
-                # The tables may differ because certificates have expired. Declare such members
-                # dead, and then send the buckets of the table that differ.
                 self._tables.find_expired(message, now)
                 self._linking.send(peer, *self._tables.answer(message))
             case SyncPage():
@@ -341,24 +332,20 @@ class OverlayMachine:
         """Merge a message with a part of a neighbour's member table."""
         disputes = self._detector.disputes
         live = self._tables.learn(page, peer, now)
-        # These members are live in the neighbour's table. If one is dead in this peer's table, the
-        # two tables are in dispute.
+        # A member that is live in the neighbour's table and dead in this peer's is in dispute.
         for entry in live:
             disputes.live_elsewhere(entry, now)
-        # Tell the neighbour which of them have died or left in a later incarnation than it knows.
         self._linking.send(peer, *self._tables.corrections(live))
         self._on_fates(peer, page.fates, now)
         # Dial the members whose dispute has lasted too long, to see whether they are alive.
         self._linking.look_for(disputes.take_looks())
 
     def _on_fates(self, peer: str, fates: Iterable[Fate], now: float) -> None:
-        """Handle the fates that a neighbour has sent."""
         newly_accused = self._detector.read(fates, peer, now)
         # If this peer cannot reach such a member either, it repeats its own accusation.
         self._linking.confirm(newly_accused, now)
 
     def _on_news(self, peer: str, news: News, now: float) -> None:
-        """Handle flooded news: member entries, fates and accusations."""
         for entry in news.records:
             self._known.learn(entry, peer, now)
         if news.fates:
@@ -379,16 +366,15 @@ class OverlayMachine:
         """Check a member that another observer has accused (SWIM's indirect probe)."""
         # Shorten the time that the member's link may stay silent.
         self._links.ask(subject, now)
-        # This peer's own dial was refused, which proved nothing while the address was not known to
-        # work. Another observer has now reported a refusal, so it counts.
+        # A refused dial proves nothing if this peer has never reached the address. It counts once
+        # another observer reports a refusal too.
         if self.reach.others.is_refusing(subject) and self._detector.is_refusing(subject):
             self._detector.accuse(subject, refused=True, now=now)
         self._linking.confirm([subject], now)
 
     def _on_homeless(self, event: MetHomeless, now: float) -> None:
-        """Handle contact with another peer that has no network yet."""
         self._founding.meet(event.candidacy, now)
-        if event.seed:  # the address that this peer has dialled; '' if the other peer has dialled
+        if event.seed:
             self._founding.reached(event.seed)
             self._dialler.homeless(event.seed, now)
 
@@ -412,12 +398,11 @@ class OverlayMachine:
         return effects
 
     def _run_timers(self, now: float) -> None:
-        """Do the periodic work if a heartbeat is due, and handle the links that are silent."""
         if now >= self._next_heartbeat_at:
             self._beat(now)
         for peer in self._links.silent(now):
-            # If most neighbours fall silent together, the fault is probably at this peer, and no
-            # link counts as silent until `hold_until`. An earlier peer of this loop may cause that.
+            # If most neighbours fall silent together, the fault is probably at this peer.
+            # `on_silence` then sets `hold_until`, which spares the remaining links.
             if now >= self._detector.health.hold_until:
                 self._linking.on_silence(peer, now)
 
@@ -425,7 +410,7 @@ class OverlayMachine:
         """Do the work of one heartbeat interval, and send a heartbeat on each link."""
         self._next_heartbeat_at = now + self._profile.heartbeat_s
         self._last_heartbeat_at = now
-        self._known.forget(now)  # the members that have been gone for a day
+        self._known.forget(now)  # the members that have been absent for a day
         self._detector.beat(now)
         # Send a suspicion again to a linked suspect that has not refuted it.
         for fate in self._detector.take_unheard():
@@ -442,7 +427,6 @@ class OverlayMachine:
             self._linking.send(peer, heartbeat)
 
     def _flush(self, now: float) -> None:
-        """Send the collected news to the neighbours."""
         for peer, news in self._known.outbox.flush(self._links, now):
             self._linking.send(peer, news)
 

@@ -87,7 +87,7 @@ class Reach:
         self._has_certificates = is_active
         # The members that have connected to one of this peer's own addresses.
         self._direct_callers: set[str] = set()
-        # By observer: since when it has observed this peer.
+        # By observer: since when it has had the chance to dial back.
         self._observed_since: dict[str, float] = {}
         self._upgrades: dict[str, _Upgrade] = {}  # by the member at the link's other end
         # The search for further relays: when it dials next, the pause after that (which grows), and
@@ -131,11 +131,11 @@ class Reach:
             yield from own
 
     def _relays_to(self, target: str) -> list[str]:
-        """Return the members to try as relays to `target`.
+        """Return the members to try as relays to `target`, the most promising first.
 
-        The relays that the target announces come first. Then come linked members that this peer has
-        reached, starting with the target's observers. The list is empty if this peer has reached
-        the target directly before, because a failed direct dial is then evidence of a failure.
+        The target's announced relays and its observers come first, because they have a link to it.
+        The list is empty if this peer has reached the target directly before, because a failed
+        direct dial is then evidence of a failure.
         """
         entry = self._table.get(target)
         if entry is None or self.is_reached(target):
@@ -183,7 +183,7 @@ class Reach:
         return self._with_relays(own, self._table.me.relays)
 
     def beat(self, now: float) -> list[Dial | DialBack]:
-        """Return the dials to start. This is called at each heartbeat."""
+        """Update this peer's relays, and return the dials to start. Call this at each heartbeat."""
         if not self._has_certificates:
             return [*self._dial_backs()]
         self._judge_own_reach(now)
@@ -199,7 +199,6 @@ class Reach:
         """
         # Without any link, this peer is cut off, and cannot judge.
         observers = self._graph.watched if self._links else frozenset()
-        # Start the clock of each new observer. Forget former observers, and callers that are gone.
         self._observed_since = {p: self._observed_since.get(p, now) for p in observers}
         self._direct_callers = {peer for peer in self._direct_callers if self._table.is_live(peer)}
         wait_s = self._profile.dial_timeout_s
@@ -236,8 +235,7 @@ class Reach:
         self._rng.shuffle(candidates)
         candidates.sort(key=lambda peer: peer not in self._graph.all_wanted)
         relays = (*kept, *candidates)[:RELAYS]
-        # If a relay was just lost, or there are enough, reset the search so that it starts at once
-        # when it is needed.
+        # After the loss of a relay, search at once. With enough relays, prepare for such a search.
         if len(kept) < len(announced) or len(relays) == RELAYS:
             self._next_search_at = now
             self._search_wait_s = self._profile.heartbeat_s
@@ -249,9 +247,8 @@ class Reach:
         return relays
 
     def _can_relay(self, peer: str) -> bool:
-        """Check whether a member can be this peer's relay: it is linked, it offers to forward
-        connections (`link.relays`), it needs no relays itself (`entry.relays`), and this peer has
-        dialled it directly.
+        """Whether a member can be this peer's relay. `link.relays` says that it offers to forward
+        connections, whereas `entry.relays` are the relays that it needs itself.
         """
         link = self._links.get(peer)
         entry = self._table.live_entry(peer)
@@ -290,7 +287,6 @@ class Reach:
         tested at its current addresses.
         """
         watched = self._graph.watched
-        # For each linked ring neighbour: which process it is, and where it listens.
         endpoints = {}
         for peer in watched:
             link = self._links.get(peer)
@@ -314,18 +310,17 @@ class Reach:
                 continue
             upgrade = self._upgrades.get(peer)
             own = entry.own_addresses
-            # The link is direct. Keep the long pause until the link has lasted that long, so that a
-            # direct link that keeps breaking is not retried at short intervals.
+            # After an upgrade, remember the pause until the direct link has lasted that long.
+            # Otherwise a direct link that keeps breaking would be retried at short intervals.
             if link.way != "relayed":
                 if upgrade is not None and now - link.up_since > upgrade.wait_s:
-                    del self._upgrades[peer]  # the direct link has proved stable
+                    del self._upgrades[peer]
                 continue
             if upgrade is None or upgrade.addresses != own:
                 upgrade = _Upgrade(own, now, 4 * self._profile.heartbeat_s)
                 self._upgrades[peer] = upgrade
             if now < upgrade.at:
                 continue
-            # An attempt is due. Each pause is four times as long as the previous pause.
             upgrade.at = now + upgrade.wait_s
             upgrade.wait_s = min(4 * upgrade.wait_s, LONGEST_UPGRADE_S)
             # Try the member's own addresses, unless it is hidden.

@@ -73,9 +73,7 @@ class Reachability:
     def linked(
         self, peer: str, instance: bytes, addresses: tuple[str, ...], *, dialled: bool
     ) -> None:
-        """Note that a link is up. `dialled` is true if this peer has dialled it directly.
-        `instance` and `addresses` are the member's `Place`.
-        """
+        """Note that a link is up. `dialled` is true if this peer has dialled it directly."""
         self._refusing.discard(peer)
         self._absent.pop(peer, None)
         self._missed.pop(peer, None)
@@ -95,8 +93,7 @@ class Reachability:
             self._reached[peer] = self._probed[peer]
 
     def missed(self, peer: str, incarnation: int) -> None:
-        """A dial of a member failed. If its `incarnation` has risen since the first failure, it is
-        alive but unreachable, and counts as never reached."""
+        """Note a failed dial. A higher `incarnation` than at the first failure is a refutation."""
         if self._missed.setdefault(peer, incarnation) < incarnation:
             self._reached.pop(peer, None)
 
@@ -105,9 +102,7 @@ class Reachability:
         return peer in self._refusing
 
     def is_reached(self, peer: str, addresses: tuple[str, ...]) -> bool:
-        """Check whether this peer has reached the member at these addresses. Only then is a failed
-        dial evidence.
-        """
+        """Whether this peer has reached the member at these addresses."""
         return peer in self._reached and self._reached[peer][1] == addresses
 
     def refused(self, peer: str) -> None:
@@ -145,14 +140,13 @@ class Reachability:
             absence = self._absent.get(peer)
             if absence is None:
                 self._absent[peer] = _Absence(now, now + self._absent_s, self._absent_s)
-            # The member's incarnation has risen since the accusation, so it has refuted: it is
-            # alive, but unreachable. Make the pause eight times as long.
+            # The member has refuted the accusation.
             elif absence.was_accused and absence.incarnation < incarnation:
                 absence.incarnation = incarnation
                 absence.wait_s = min(8 * absence.wait_s, MAX_REFUTED_PAUSE * self._absent_s)
                 absence.accuse_at = now + absence.wait_s
-            # An accusation is due. Double the pause, up to MAX_PAUSE. A longer `wait_s` from
-            # refutations is kept for the next refutation, but is not waited for here.
+            # Refutations may have raised `wait_s` above MAX_PAUSE. Keep that value for the next
+            # refutation, but wait at most MAX_PAUSE while the member does not refute.
             elif now >= absence.accuse_at:
                 absence.incarnation = incarnation
                 if absence.wait_s < MAX_PAUSE * self._absent_s:

@@ -3,16 +3,16 @@
 Rules kept here:
 - an absent member is dialled with growing pauses (`Profile.redial_absent_s`) for as long as this
   peer knows it, even after the table has dropped it (`table.former`);
-- a peer dials at that full rate only the dead members that it has reached before. Any other absent
-  member is dialled at that rate by all live members together. Its address may now belong to an
-  unrelated host, and a member that has left dials by itself when it starts again;
+- for a dead member that this peer has reached before, it uses these pauses as they are. For any
+  other absent member, n live members share the dials, so each waits n times as long. Its address
+  may now belong to an unrelated host, and a member that has left dials by itself when it starts;
 - at most two members are dialled every `heal_s`, however many are absent. The first is the member
   that went last, so that a new split heals soon. The second is the most overdue member, so that
   each member is dialled eventually;
 - after a start, each absent member is dialled once more, FIRST_DIALS at a time, because this peer
   may have a new address that none of them knows;
-- absent relays are dialled every `heal_s` by about one live member, and by each peer without links.
-  A relay cannot dial the members that need it.
+- absent relay-only members are dialled every `heal_s` by about one live member, and by each peer
+  without links, because a relay cannot dial the members that need it.
 """
 
 from __future__ import annotations
@@ -71,8 +71,8 @@ class Redials:
             if not _may_listen(member):
                 continue
             wait_s = self._wait_s(member, now - since)
-            # Pretend that the last dial was at a random time. Otherwise all live members would dial
-            # at once.
+            # For a newly absent member, pretend that the last dial was at a random time. Otherwise
+            # all live members would dial it at once.
             if peer not in last_dials:
                 last_dials[peer] = now - self._rng.uniform(0, wait_s)
             self._dialled_at[peer] = last_dials[peer]
@@ -82,16 +82,13 @@ class Redials:
         due = [peer for peer, at in due_at.items() if at <= now + self._profile.heal_s]
         if not due:
             return []
-        # `due` has the longest absence first. Take the latest absence, and the most overdue member.
+        # `due` has the longest absence first.
         chosen = [due[-1], min(due, key=due_at.__getitem__)]
         for peer in chosen:
             self._dialled_at[peer] = now
         return chosen
 
     def _wait_s(self, member: Member, absent_s: float) -> float:
-        """Return the pause between two dials of a member. If the live members share these dials,
-        each of them waits that many times as long.
-        """
         wait_s = self._profile.redial_absent_s(absent_s)
         if member.state is State.DEAD and member.entry.peer_id in self._reached:
             return wait_s

@@ -53,7 +53,7 @@ class VersionConflict:
 
     @property
     def found(self) -> str:
-        """A description of the conflict that the owners of both peers can understand."""
+        """The finding for the owner: which versions each of the two peers speaks."""
         own_versions = speaks("this peer", OLDEST_VERSION, PROTOCOL_VERSION)
         return f"{speaks(self.name, self.oldest, self.newest)}, {own_versions}"
 
