@@ -80,7 +80,7 @@ class Acceptor:
                 await self._serve(stream, scope, pending, way)
             if scope.cancelled_caught:
                 log.info("incoming connection dropped: it did not complete the handshake in time")
-        # These are usual, for example after a port scan or a duplicate dial.
+        # These errors are usual, for example after a port scan or a duplicate dial.
         except (HandshakeFailed, ConnectionLost) as error:
             log.debug("incoming connection dropped: %s", error)
         except (WireError, Forged) as error:
@@ -101,8 +101,7 @@ class Acceptor:
         `scope` has the handshake's deadline, and `pending` is the connection's slot.
         """
 
-        # The handler of each path calls this once it has accepted the caller. That lifts the
-        # deadline and frees the connection's slot.
+        # The handler of each path calls this once it has accepted the caller.
         def handshake_done() -> None:
             scope.deadline = float("inf")
             self._admission.remove(pending)
@@ -136,9 +135,6 @@ class Acceptor:
                 await self._accept_data(socket, hello, connected.peer_id, handshake_done)
 
     def _allowed_paths(self, connected: PeerStream) -> tuple[str, ...]:
-        """Return the request paths that the caller may use. In a network with certificates, a
-        caller without a certificate may only enrol.
-        """
         may_link = connected.peer_id or not self._links.transport.secured
         paths: tuple[str, ...] = (CONTROL_PATH, DATA_PATH) if may_link else ()
         if connected.peer_id:
@@ -164,8 +160,8 @@ class Acceptor:
         peer = hello.record.peer_id
         refuse = self._check_hello(hello, verified_id)
         if refuse is not None:
-            # "homeless" means that this peer has no network yet. If the other peer has none either,
-            # the two compare their ids to decide which of them founds the network.
+            # Neither peer has a network yet, so the two compare their ids to decide which of them
+            # founds one.
             if refuse.kind == "homeless" and hello.candidacy is not None:
                 # The address is '' because this peer has not dialled.
                 links.step(MetHomeless(hello.candidacy, ""))
@@ -183,21 +179,18 @@ class Acceptor:
         """Return the first reason to refuse a caller's control link, or None to accept it."""
         links = self._links
         peer = hello.record.peer_id
-        # Both peers need a common protocol version. Without one, also tell this peer's owner.
         if refuse := version_refusal(hello, links.machine.table.me):
             oldest_version = hello.oldest or hello.version
             links.speaks_otherwise(
                 verified_id or peer, hello.record.name, oldest_version, hello.version
             )
             return refuse
-        # The member entry in the hello must be the caller's own, with a valid certificate.
         if refuse := check_author(hello.record, verified_id, links.signer):
             return refuse
         if wait_s := links.penalty_s(peer):
             reason = f"you exceeded a limit of this peer; it refuses you for {wait_s} s"
             return Refuse("busy", reason)
-        # The machine's own reasons remain, such as another network, a revoked caller or a duplicate
-        # link. `is_adopting` means that this peer may change its network in another handshake.
+        # Whether one of this peer's own dials is in a handshake that may change its network.
         is_adopting = links.adopting > 0
         return refusal(hello, links.machine, is_adopting=is_adopting, now=trio.current_time())
 
@@ -231,6 +224,5 @@ class Acceptor:
 
 
 async def _cancel_after(link: Link, scope: trio.CancelScope) -> None:
-    """Cancel `scope` when the control link ends."""
     await link.ended.wait()
     scope.cancel()

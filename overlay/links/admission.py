@@ -24,8 +24,7 @@ import trio
 from overlay.addresses import is_loopback
 from overlay.transport.endpoints import remote_end
 
-# The most addresses whose rate is tracked. Beyond that, the addresses that have been quiet are
-# forgotten.
+# If the rates of more addresses than this are tracked, the quiet addresses are forgotten.
 MAX_ADDRESSES = 4096
 
 
@@ -64,8 +63,8 @@ class Admission:
         self._settings = settings
         self._pending: dict[Pending, None] = {}
         self._counts: dict[str, int] = {}  # by address
-        # By address: until when its rate is used up. Each handshake adds 1 / `per_second` seconds,
-        # and the time may run ahead of the clock by a burst.
+        # A leaky bucket by address. Each handshake moves this time 1 / `per_second` seconds into
+        # the future. The address is too fast while the time is more than `burst` such steps ahead.
         self._used_until: dict[str, float] = {}
 
     def is_too_fast(self, host: str, now: float) -> bool:
@@ -85,8 +84,7 @@ class Admission:
         return False
 
     def add(self, host: str, close: Callable[[], None]) -> Pending:
-        """Add a connection from `host` ('' if it has no address); closes the oldest connection of
-        an address if a limit is exceeded."""
+        """Add a connection from `host` ('' if it has no address). This may close an older one."""
         pending = Pending(address_group(host), close)
         self._pending[pending] = None
         self._counts[pending.address] = self._counts.get(pending.address, 0) + 1

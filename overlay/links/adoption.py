@@ -8,8 +8,8 @@ version 20:
    (`overlay.enrolment.tickets`), with PREFIX. The relay serves TLS 1.3 with a certificate from its
    own temporary authority.
 2. The issuer connects without a certificate. It verifies no chain, but checks that the id of the
-   server's key equals the id in the code. If the server already has a relay's certificate, the
-   issuer continues at step 5. Otherwise it opens the websocket at ADOPT_PATH.
+   server's key equals the id in the code. If the server already has a relay's certificate, it was
+   adopted before, and step 5 follows. Otherwise the issuer opens the websocket at ADOPT_PATH.
 3. The issuer sends `Adopt`, with the code's secret and a relay's certificate for the server's key.
 4. The relay checks and stores the certificate, and answers `Adopted`. Or it answers `Refused`, of
    the kind "unknown" (wrong secret), "used", "malformed" (bad certificate) or "storage".
@@ -129,18 +129,14 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
     adopted the relay before.
     """
     reasons = []
-    # Try the code's addresses in order, and collect why each has failed. A refusal by the relay
-    # (Denied) ends the loop at once.
     for address in code.addresses:
         try:
             with trio.fail_after(LIMIT_S):
-                # Step 2: connect without a certificate, and compare the server's key with the code.
                 server = await connect(tcp, address, anonymous_context(None))
                 async with server.stream:
                     if server.peer_id != code.relay:
                         raise HandshakeFailed("another key than the code's answers there")
                     certified = read_chain((server.certificate,))
-                    # A relay's certificate shows that the relay was adopted before: skip step 3.
                     if not certified.is_relay:
                         key = Ed25519PublicKey.from_public_bytes(certified.public_key)
                         await _send(server, address, offer(key))
@@ -151,9 +147,7 @@ async def adopt(tcp: Tcp, code: RelayCode, offer: Callable[[Ed25519PublicKey], A
 
 
 async def _send(server: PeerStream, address: str, message: Adopt) -> None:
-    """Send the offer (step 3), and read the relay's answer (step 4). Raises Denied if the relay
-    refuses, and HandshakeFailed for any other answer than `Adopted`.
-    """
+    """Send the offer (step 3), and read the relay's answer (step 4)."""
     async with open_client(
         server.stream, host=host_of(address), path=ADOPT_PATH, max_message_bytes=MAX_ENROL_BYTES
     ) as socket:
@@ -181,7 +175,6 @@ class Candidate:
         self._secret = secret
         self._context = context
         self._keep = keep
-        # Limits the rate and the number of incoming handshakes.
         self._admission = Admission(AdmissionSettings())
         # `_is_taken` is set as soon as an offer is stored, so that no second offer is accepted.
         # `adopted` is set only after the answer was sent, or sending it has failed.
@@ -189,11 +182,10 @@ class Candidate:
         self.adopted = trio.Event()
 
     async def accept(self, stream: trio.abc.Stream) -> None:
-        """Serve one connection, within the limits of every handshake."""
+        """Serve one connection, within the limits for incoming handshakes (`admission`)."""
         if self._admission.is_too_fast(remote_host(stream), trio.current_time()):
             return
         with trio.move_on_after(HANDSHAKE_S) as scope:
-            # Count this handshake. If there are too many, `Admission` has the oldest cancelled.
             pending = self._admission.add(remote_host(stream), scope.cancel)
             try:
                 client = await tls_handshake(stream, self._context, server_side=True)
@@ -209,7 +201,7 @@ class Candidate:
                 self._admission.remove(pending)
 
     async def _answer(self, socket: WebSocket) -> None:
-        """Carry out step 4: read the issuer's offer, check it, store it, and answer."""
+        """Carry out step 4."""
         message = ADOPT.decode(await socket.receive())
         if not isinstance(message, Adopt):
             raise HandshakeFailed("the first message is not adopt")

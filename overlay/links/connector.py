@@ -51,8 +51,8 @@ from overlay.wire.messages import (
 log = logging.getLogger("gossipd.overlay")
 
 # Peers before protocol version 12 refuse a hello with new fields, and hang up without an answer.
-# The next hello to such a peer is encoded in this old version, so that the peer answers with the
-# version that it speaks.
+# So after a hang-up, the next hello is encoded in this old version. Such a peer then answers with
+# the version that it speaks.
 FIRST_VERSION = 5
 # The most targets whose last failure is kept. Beyond that, the oldest is forgotten.
 MAX_FAILURES = 256
@@ -83,7 +83,7 @@ class JoinFailed(Exception):
 
 
 class Declined(Exception):
-    """The other peer answered and refused the link; `answer` contains the reason."""
+    """One of the two peers has refused the link; `answer` contains the reason."""
 
     def __init__(self, answer: Refuse) -> None:
         super().__init__(answer.reason)
@@ -160,11 +160,11 @@ class Connector:
         self._answer_join(dial.target, JoinFailed(outcome, reason))
 
     def _keep_failure(self, target: str, errors: list[Exception]) -> None:
-        """Remember the errors of a dial, the most informative first."""
+        """Remember the errors of a dial. Silence comes last, because it tells the least."""
         self.failures.pop(target, None)
         if not errors:
             return
-        ranked = sorted(errors, key=_is_silence)  # False sorts first, so silence comes last
+        ranked = sorted(errors, key=_is_silence)
         causes = list(dict.fromkeys(str(error)[:MAX_CAUSE_LENGTH] for error in ranked))
         may_be_off = all(map(_is_silence, errors))
         self.failures[target] = DialFailure("; ".join(causes[:MAX_CAUSES]), may_be_off)
@@ -251,8 +251,7 @@ class Connector:
             raise HandshakeFailed("the other peer uses this peer's id")
         # Another link may have given this peer a network in the meantime.
         adopting = adopting and links.may_adopt()
-        # This peer may reject the link too: if the other peer's certificate is not valid now, or if
-        # that peer is revoked, belongs to another network, or has a link already.
+        # The dialling peer may reject the link too.
         refuse = check_author(answer.record, verified_id, links.signer)
         refuse = refuse or objection(answer, machine, adopting=adopting, now=trio.current_time())
         if refuse is not None:
@@ -262,9 +261,7 @@ class Connector:
         return answer, link_id
 
     async def _send_hello(self, hello: Hello, target: str, socket: WebSocket) -> object:
-        """Send the hello, and return the decoded answer. If the target hangs up instead, it may be
-        a very old release, so the next hello to it is encoded in FIRST_VERSION.
-        """
+        """Send the hello, and return the decoded answer."""
         forced_version = FIRST_VERSION if target in self._hung_up else None
         self._hung_up.discard(target)
         try:
@@ -277,7 +274,6 @@ class Connector:
 
     def _error_for(self, answer: Refuse, target: str, verified_id: str) -> Exception:
         """Return the error to raise for a refusal. Tell the owner of a conflict of versions."""
-        # The text of such a refusal names the oldest and the newest version that its author speaks.
         if answer.kind == "version" and (spoken := read_versions(answer.reason)):
             address = "" if is_id(target) else target
             self._links.speaks_otherwise(verified_id or target, address, *spoken)
@@ -308,7 +304,7 @@ class Connector:
 
 
 def _is_silence(error: Exception) -> bool:
-    """Return whether an error only shows that no daemon has answered, and no fault on the route."""
+    """Whether an error shows only that no daemon has answered, and not that a proxy has failed."""
     if isinstance(error, DialRefused):
         return not error.has_proxy_failed
     return isinstance(error, TimeoutError)

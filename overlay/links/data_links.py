@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("gossipd.overlay")
 
 RETRY_S = 0.5
-# Hole punching may keep failing, so a `punch://` address is dialled only this many times in a row.
-# Other addresses are dialled without a limit.
+# Hole punching may keep failing. After this many failures in a row at a `punch://` address, the
+# control link is ended too. Other addresses are dialled without a limit.
 PUNCHES = 4
 
 
@@ -65,8 +65,7 @@ class DataLinks:
         self._resources = resources
 
     async def keep_open(self, link: Link, address: str) -> None:
-        """Dial the data link of a control link that this peer dialled, and again after each loss.
-        If hole punching fails PUNCHES times in a row, end the control link too."""
+        """Dial a data link to `address` as soon as it is wanted, and again after each loss."""
         await link.data_wanted.wait()
         punches_left = PUNCHES
         while punches_left or way_of(address) != "punched":
@@ -120,9 +119,7 @@ class DataLinks:
             socket.close()
 
     async def run(self, link: Link, socket: DataSocket) -> None:
-        """Run a data link until it ends. `DataLink` does the transfers, and counts the neighbour's
-        requests against the control link's rate limits. Without TLS, it uses checksums.
-        """
+        """Run a data link until it ends. It shares the rate limits of its control link."""
         data = DataLink(
             socket,
             partial(self._provide, link.peer),

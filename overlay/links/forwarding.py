@@ -42,16 +42,16 @@ from overlay.links.rate_limits import CALL, Allowance, Limits, RateTable, TokenB
 from overlay.transport.tls import leave_tls
 from overlay.transport.websocket import DialRefused, WebSocket
 
-# The most callers at a time. That is half of the handshakes that an issuer allows from one address
-# (`admission`), because connections that this peer relays for members come from the same address.
-# One caller's address gets a quarter of the callers.
+# The issuer sees all callers at this peer's address, and limits the handshakes from one address
+# (`admission`). Callers get only half of that limit, because connections that this peer relays for
+# members come from the same address.
 MAX_CALLERS = 16
 MAX_CALLERS_PER_ADDRESS = 4
 # Less than half of the rate of rings that an issuer accepts (`rate_limits`), for the same reason.
 ALL_CALLS = Allowance(rate=2, burst=40)
 CALLS_PER_ADDRESS = Allowance(rate=0.5, burst=20)
-# The limits in each direction: one message to the issuer, and the largest job from it. Both leave
-# room for handshakes and frames.
+# A caller sends one message, and the issuer's largest answer is the preview of a job. Both limits
+# leave room for handshakes and frames.
 MAX_REQUEST_BYTES = 2 * MAX_ENROL_BYTES
 MAX_ANSWER_BYTES = MAX_PREVIEW_BYTES + MAX_PREVIEW_BYTES // 8
 # The time to find an issuer: enough for three silent addresses. The caller waits for
@@ -89,6 +89,7 @@ class Forwarder:
             with trio.move_on_after(TRANSFER_S):
                 handshake_done()
                 async with await self._reach(addresses) as issuer:
+                    # This is the TCP connection below. `Forwarded` is still sent with TLS.
                     holder = await leave_tls(socket)
                     await socket.send(ENROL.encode(Forwarded()))
                     async with trio.open_nursery() as nursery:

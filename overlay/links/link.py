@@ -38,8 +38,6 @@ class _Close:
 
 @dataclass(slots=True)
 class _Queued:
-    """A message in the outbox, with the size that it adds to `waiting_bytes`."""
-
     message: ControlMessage
     size_bytes: int
 
@@ -55,14 +53,12 @@ class Link:
     # Limits how fast the neighbour may send to this peer.
     rates: PeerRates
     address: str  # the address that this peer has dialled; '' if the neighbour dialled
-    # Whether the connection is direct, hole-punched or relayed.
     way: Way
     version: int  # the protocol version that both peers speak
     is_relay: bool = False  # whether the neighbour's certificate says that it only relays
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     # None while there is no data link.
     data: DataLink | None = None
-    # The measured speeds of transfers.
     speeds: Speeds = field(default_factory=Speeds)
     # Senders of tensors wait for this event. It is set while there is a data link. It is also set
     # when the whole link has ended, so that no sender waits for ever.
@@ -73,7 +69,6 @@ class Link:
     clock: Reading | None = None
     # Whether `close` was called. Messages that are queued after that are dropped.
     closing: bool = False
-    # Set when the link has ended, for whatever reason.
     ended: trio.Event = field(default_factory=trio.Event)
     waiting_bytes: int = 0  # the bytes in the outbox
     # The two ends of the outbox.
@@ -95,7 +90,7 @@ class Link:
         return None if self.data is None else self.data.round_trip_s()
 
     def put(self, message: ControlMessage) -> None:
-        """Queue a control message; ends the link if the outbox is full."""
+        """Queue a control message, without waiting."""
         if not self.closing:
             queued = _Queued(message, size_of(message))
             self.waiting_bytes += queued.size_bytes

@@ -128,7 +128,6 @@ class LiveLinks:
         """
         link = self.by_peer.get(peer)
         entry = self.machine.table.live_entry(peer)
-        # `link.address` is what this peer has dialled; '' if the other peer has dialled.
         if link is not None and link.address and link.way == "direct":
             return (link.address,)
         if entry is None or (only_reached and not self.machine.reach.is_reached(peer)):
@@ -177,7 +176,7 @@ class LiveLinks:
         return self.by_peer.pop(peer, None)
 
     def _may_call(self, peer: str) -> bool:
-        """Check whether this peer forwards connections for `peer`."""
+        """Whether `peer` may use this peer as a relay."""
         return self.machine.table.is_live(peer) and not self.penalty_s(peer)
 
     def may_adopt(self) -> bool:
@@ -245,7 +244,6 @@ class LiveLinks:
             is_relay(entry.chain),
         )
         orderly = False
-        # Register the link. A newer link to the same peer replaces the older link.
         if (older := self.remove(peer)) is not None:
             older.scope.cancel()
         self.by_peer[peer] = link
@@ -258,8 +256,6 @@ class LiveLinks:
                 self.step(link_up(greeting, target, way))
                 if not link.is_relay:
                     self._listener.linked(peer)
-                # Write and read until the connection ends. The peer that has dialled the control
-                # link also dials the data link, once that is wanted.
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(link.write)
                     nursery.start_soon(_send_clock, link)
@@ -288,12 +284,12 @@ class LiveLinks:
         # wait for a data link, so it gets one, on which its requests are declined.
         if link.is_relay or (is_relay(me.chain) and link.version >= RELAYS_SINCE):
             return False
-        # `learner` says whether a member can train. One such end is enough, because a job's leader
-        # serves the job's base even if it does not train.
+        # One end with a learner is enough, because a job's leader serves the job's base even if it
+        # does not train.
         return entry.learner or me.learner
 
     async def watch_certificates(self) -> None:
-        """End the links of members whose certificates expire. Runs forever."""
+        """Forever end the links of expired members, and forget expired revocations."""
         while True:
             await trio.sleep(CERTIFICATES_S)
             self.machine.expire(time.time())
@@ -333,8 +329,6 @@ class LiveLinks:
             raise WireError(exceeded)
         match message:
             case Ring():
-                # Rings for hole punching have a further limit. `count` returns a text if that is
-                # exceeded.
                 is_over_limit = message.punched and link.rates.count(PUNCH, 1, now)
                 if not is_over_limit:
                     self.relay.on_ring(link.peer, message)
@@ -369,7 +363,6 @@ class LiveLinks:
 
 
 async def _send_clock(link: Link) -> None:
-    """Send this machine's time to a neighbour, every CLOCK_INTERVAL_S until the link ends."""
     while True:
         link.put(Clock(int(time.time())))
         await trio.sleep(CLOCK_INTERVAL_S)

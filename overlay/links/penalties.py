@@ -1,9 +1,8 @@
 """How long this peer refuses another one that exceeded a limit.
 
 Rules kept here:
-- the first violation costs one second. Each further violation costs twice the previous penalty, up
-  to five minutes. Violations during a penalty do not extend it;
-- a penalty is forgotten ten minutes after its end;
+- each violation costs twice the previous penalty, unless that is forgotten. Violations during a
+  penalty do not extend it;
 - the table is bounded; when it is full, the penalty that ends first is removed;
 - a penalty's key is a peer's id, or the IP address of a client that has no id. A member's IP
   address is never a key, because a whole organisation may share that address.
@@ -47,9 +46,7 @@ class Penalties:
         self._penalties: dict[str, _Penalty] = {}
 
     def punish(self, key: str, now: float) -> float:
-        """Note that `key` has exceeded a limit. Returns for how many seconds from now it is
-        refused.
-        """
+        """Note that `key` has exceeded a limit. Returns for how many seconds it is now refused."""
         before = self._penalties.get(key)
         if before is not None and now < before.until:
             return before.until - now

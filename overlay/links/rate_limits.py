@@ -53,20 +53,19 @@ BACKLOG_S = 10
 # The most rounds per second of an honest peer: 40 were measured with tiny models (14,500 in 6
 # minutes), and a round between two processes takes 5 ms even without any computation.
 MAX_ROUNDS_PER_S = 200
-# A round has 2 notes (Announce, Paired) and 2 requests for data (the partner's model, and the
-# outstanding step of a pairwise exchange). 2.5 is a safety factor. Each request that is declined or
-# cancelled can leave one stray message, which arrives after its transfer has ended.
+# In a round, a partner sends 2 notes and 2 requests for blobs. Each request that is
+# declined or cancelled can cause one stray message, which arrives after its transfer has ended. So
+# each of these three kinds gets 2 per round, and 2.5 is a safety factor.
 ROUND_ALLOWANCE = Allowance(rate=2.5 * 2 * MAX_ROUNDS_PER_S, burst=2 * MAX_ROUNDS_PER_S * BACKLOG_S)
 
 DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
     {
-        # Honest: 1 or 2 per second, and up to 20 more per second during a suspicion. The
-        # rate is twice that.
+        # Honest: 1 or 2 per second, and up to 20 more per second during a suspicion.
         Heartbeat: Allowance(rate=50, burst=22 * BACKLOG_S),
-        # Honest: 20 batches per second, with up to 4 messages on average. The rate is more than
-        # twice that. The burst is 1.5 times the sum of two worst cases. If half of 10,000 peers
-        # die, each with a dozen accusations and two changes of state, that is 550 messages. If all
-        # of them change their entries, of the largest size, that is 710 messages.
+        # Honest: 20 batches per second, with up to 4 messages on average. The burst is 1.5 times
+        # the sum of two worst cases. If half of 10,000 peers die, each with a dozen accusations and
+        # two changes of state, that is 550 messages. If all of them change their entries, of the
+        # largest size, that is 710 messages.
         News: Allowance(rate=200, burst=2000),
         # Honest: one per round trip (0.1 s). The rate is only twice that, because the answer may be
         # this peer's whole table.
@@ -81,8 +80,8 @@ DEFAULT_ALLOWANCES: Mapping[Kind, Allowance] = MappingProxyType(
         # growing pauses.
         Ring: Allowance(rate=5, burst=100),
         CALL: Allowance(rate=2, burst=50),  # one member's requests to this peer as a relay
-        # A ring for hole punching, after which this peer dials an address that the neighbour names,
-        # several times.
+        # Rings for hole punching. The rate is low, because each makes this peer dial an address of
+        # the neighbour's choice several times.
         PUNCH: Allowance(rate=0.1, burst=20),
         Note: ROUND_ALLOWANCE,
         # On the data link.
@@ -112,7 +111,7 @@ class Limits:
 
 
 class TokenBucket:
-    """Allows `rate` per second and `burst` at once; full at the start."""
+    """Enforces one `Allowance`. It is full at the start."""
 
     __slots__ = ("_at", "_tokens", "allowance")
 
@@ -122,9 +121,7 @@ class TokenBucket:
         self._at: float | None = None
 
     def take(self, amount: float, now: float) -> bool:
-        """Take `amount` tokens, and return True. If there are too few, take nothing and return
-        False.
-        """
+        """Take `amount` tokens if there are enough. Returns whether there were."""
         allowance = self.allowance
         if self._at is None or now > self._at:
             elapsed = 0.0 if self._at is None else now - self._at

@@ -26,9 +26,9 @@ address and port the other peer dials, and the two then dial each other at the s
 Rules kept here:
 - only members can call, and only the relay's neighbours can be called. The relay can neither read
   the connection nor pretend to be its other end;
-- the TLS sessions with the relay end after an agreed last message, and the plain TCP connections
-  are reused. Nothing more is sent until that message has arrived. TLS inside TLS would be much
-  slower;
+- TLS inside TLS would be slow, so each TLS session with the relay ends after an agreed last message
+  (Joined or Pick), and its TCP connection is reused. Nothing more is sent until that message has
+  arrived. `leave_tls` only returns the TCP connection, so the last message can still follow it;
 - the relay's setting `overlay.relay` limits the number of connections, and a single member gets
   only a part of them;
 - if one of the two joined connections ends, the other ends too.
@@ -105,8 +105,7 @@ class RelayedNetwork:
         self._addresses = addresses
         self._my_id = my_id
         self._ring = ring
-        # False forbids hole punching, so that no connection enters through the firewall in this
-        # way.
+        # False forbids hole punching, so that no connection enters through the firewall.
         self.punches = True
 
     async def connect(self, address: str) -> PeerStream:
@@ -116,7 +115,7 @@ class RelayedNetwork:
             return await self._network.connect(address)
         if is_relayed(address):
             return await self._network.secure(await self.open_stream(address))
-        # The address is `punch://…`. No stream means that both peers are behind the same router.
+        # The address is `punch://…`.
         self._check_punching()
         stream = await self._talk_to_relay(relay, partial(_meet, Call(target, punched=True)))
         if stream is None:
@@ -141,7 +140,7 @@ class RelayedNetwork:
 
     async def _connect_locally(self, target: str) -> PeerStream:
         """Connect to a member behind the same router, at its own addresses. Raises OSError."""
-        only_reached = False  # also try addresses that this peer has never reached
+        only_reached = False
         for address in self._addresses(target, only_reached):
             with suppress(OSError, DialRefused, HandshakeFailed):
                 connected = await self._network.connect(address)
@@ -198,7 +197,7 @@ async def _call(target: str, socket: WebSocket) -> trio.abc.Stream:
     """Call a member; returns the connection to it, without TLS."""
     await socket.send(RELAY.encode(Call(target)))
     _check(RELAY.decode(await socket.receive()), Joined)
-    # Take the TCP connection from below the websocket and its TLS. It must outlive the websocket.
+    # The TCP connection must outlive the websocket.
     stream = await leave_tls(socket)
     socket.keep_open()
     return stream
@@ -206,8 +205,6 @@ async def _call(target: str, socket: WebSocket) -> trio.abc.Stream:
 
 async def _pick(pick: Pick, socket: WebSocket) -> trio.abc.Stream:
     """Answer a call; returns the connection to the caller, who speaks next."""
-    # `leave_tls` only returns the TCP connection below. The Pick is still sent with TLS, as the
-    # last message of this session.
     stream = await leave_tls(socket)
     await socket.send(RELAY.encode(pick))
     socket.keep_open()
@@ -224,7 +221,7 @@ async def _meet(message: Call | Pick, socket: WebSocket) -> trio.abc.Stream | No
     await socket.send(RELAY.encode(message))
     meet = _check(RELAY.decode(await socket.receive()), Meet)
     local = local_end(socket.stream)
-    if not meet.host:  # the relay sees both peers at the same address
+    if not meet.host:
         return None
     relay_end = remote_end(socket.stream)
     if local is None or relay_end is None:
@@ -247,7 +244,6 @@ def may_meet(host: str, relay: str) -> bool:
 
 
 def _check(answer: object, expected: type[M]) -> M:
-    """Return the relay's answer if it has the expected type. Raises Declined otherwise."""
     if isinstance(answer, Busy):
         raise Declined(answer.reason)
     if not isinstance(answer, expected):
@@ -256,7 +252,7 @@ def _check(answer: object, expected: type[M]) -> M:
 
 
 def _duplicate(stream: trio.abc.Stream) -> trio.abc.Stream:
-    """Return an accepted connection that stays open when its listener closes the socket."""
+    """Return a second handle of a connection, which outlives the task that has accepted it."""
     if isinstance(stream, trio.SocketStream):
         return trio.SocketStream(stream.socket.dup())
     return stream
@@ -299,7 +295,6 @@ class Relay:
         self._rates = RateTable(Limits())
         self._answering = 0  # the rings for this peer that are queued or being answered
         self.passed_bytes = 0  # the bytes relayed between other members so far
-        # Shared by all connections. Data stay in it only between a read and the next copy.
         self._buffer = memoryview(bytearray(COPY_BYTES))
         # The two ends of the queue of rings for this peer, each with the id of its relay.
         self._rings, self._to_answer = trio.open_memory_channel[tuple[str, Ring]](MAX_RINGS)
@@ -374,7 +369,6 @@ class Relay:
         """
         if target not in self._links:
             raise OSError(f"no link to {short(target)}")
-        # `count` returns a text if the rate limit is exceeded.
         if self._rates.of(target).count(Ring, 1, trio.current_time()):
             raise OSError(f"too many calls to {short(target)}")
         waiting = _Waiting(target)
@@ -419,8 +413,6 @@ class Relay:
             elif call.punched:
                 await self._introduce(socket, waiting.socket)
             else:
-                # `leave_tls` only returns the TCP connections below. `Joined` is still sent with
-                # TLS, as the last message of the caller's session.
                 streams = await leave_tls(socket), await leave_tls(waiting.socket)
                 await socket.send(RELAY.encode(Joined()))
                 handshake_done()
@@ -479,10 +471,9 @@ class Relay:
                     if size == 0:  # the end of the stream
                         break
                     size = size or 0  # None means that there were no data after all
-                    # Copy the data out of the shared buffer before the next `await`.
+                    # All connections share the buffer, so copy the data before the next `await`.
                     data = memoryview(bytes(self._buffer[:size]))
-                    # Wait for the bandwidth limit, and then write until nothing is left.
-                    await self._resources.upload.pay(len(data))
+                    await self._resources.upload.pay(len(data))  # the bandwidth limit
                     while data := data[sink.write(data) :]:
                         await sink.writable()
                     self.passed_bytes += size
