@@ -7,9 +7,10 @@ most k partners per round, and the product of a period's matrices is the averagi
 The construction writes numbers in the base k + 1:
 - a *hyper-hypercube* is for a group whose size has no prime factor above the base. It numbers the
   members in a mixed radix system and averages along one digit per round;
-- the *simple* graph is for any other size. It writes the size in the base, with one block per
-  digit. First, every block averages its members. Then the largest block sends its share of the
-  average to all smaller ones, then the next largest, and so on. After that, each sender block
+- the *simple* graph is for any other size. It writes the size in the base, with one *block* of
+  members per digit. First, every block averages its members. Then the largest block exchanges with
+  all smaller ones, so that its own mean and their joint mean both become the overall mean. The next
+  largest block does the same with the remaining ones, and so on. After its exchange, each block
   averages its members again;
 - the *Base-(k+1)* graph first separates the factor of n that a hyper-hypercube can handle.
 
@@ -30,7 +31,6 @@ from collections.abc import Sequence
 
 from overlay.topology.schedule import Schedule, mutual_rows
 
-# A group of positions.
 Members = Sequence[int]
 Block = Sequence[Members]  # parts of equal size, which is a power of the base
 # One round: (one end, other end, weight).
@@ -65,16 +65,15 @@ def _base_graph(members: Members, base: int) -> list[Edges]:
 
 
 def _simple_graph(members: Members, base: int) -> list[Edges]:
-    """Algorithm 2. The largest block determines the number of rounds: it averages its members,
-    sends once, and averages again."""
+    """Algorithm 2. The largest block, block 0, determines the number of rounds."""
     has_only_small_factors = _factors(len(members), base) is not None
     if has_only_small_factors:
         return _hyper_hypercube(members, base)
     blocks = _blocks(members, base)
-    # For each block: the rounds that average it before it sends, and those after it has sent.
+    # For each block: the rounds that average it before it sends, and those after it has sent. Its
+    # parts then have equal sums (`_send_share`), so averaging within each part is enough.
     before = [_hyper_hypercube(_all_of(block), base) for block in blocks]
     after = [_in_parallel([_hyper_hypercube(part, base) for part in block]) for block in blocks]
-    # First, all blocks average their own members at the same time. Block 0 is the largest.
     rounds = [
         [edge for averaging in before for edge in _cyclic(averaging, step)]
         for step in range(len(before[0]))
@@ -89,8 +88,7 @@ def _simple_graph(members: Members, base: int) -> list[Edges]:
 
 
 def _send_share(blocks: Sequence[Block], base: int) -> Edges:
-    """Return the edges with which the first block sends all later blocks its share of the average
-    over all these blocks.
+    """Return the edges with which the first block, the sender, exchanges with all later blocks.
 
     Every receiver has one partner in each part of the sender block, so that all parts have the same
     sum afterwards. Members of the sender block without a partner average in cliques. Their vectors
@@ -100,8 +98,8 @@ def _send_share(blocks: Sequence[Block], base: int) -> Edges:
         return []
     sender, *later = blocks
     receivers = [member for block in later for member in _all_of(block)]
-    # The sender block's weight in the average. Each receiver takes it in equal pieces from the
-    # block's parts; `len(sender)` is the number of parts.
+    # The sender's share is its weight in the mean of all these blocks. Each receiver takes it in
+    # equal pieces from the sender's `len(sender)` parts.
     share = len(_all_of(sender)) / (len(_all_of(sender)) + len(receivers))
     edges: Edges = [
         (receiver, partner, share / len(sender))
@@ -180,7 +178,6 @@ def _factors(n: int, largest: int) -> tuple[int, ...] | None:
 
 
 def _without_small_factors(n: int, largest: int) -> int:
-    """n divided by all its prime factors up to `largest`."""
     for factor in range(2, largest + 1):
         while n % factor == 0:
             n //= factor

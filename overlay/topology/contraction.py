@@ -11,7 +11,8 @@ from random import Random
 
 Rows = Sequence[Mapping[int, float]]
 
-# How often the vector is multiplied by all matrices of a period; the second half is measured.
+# How many periods are applied to random values. Only the second half is measured, because by then
+# mostly the slowest part of the disagreement remains.
 ITERATIONS = 120
 # If an iteration reduces the disagreement by this factor, the average is exact up to rounding.
 EXACT = 1e-10
@@ -45,7 +46,6 @@ def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
 
 
 def _mixed(rows: Rows, values: list[float]) -> list[float]:
-    """Return the values after one round of averaging."""
     return [
         own + sum([weight * (values[other] - own) for other, weight in row.items()])
         for own, row in zip(values, rows, strict=True)

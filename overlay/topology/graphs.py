@@ -24,9 +24,8 @@ from overlay.topology.schedule import CompleteRow, Rows, Schedule, from_edges, m
 Edge = tuple[int, int, float | None, bool]
 Pair = tuple[int, int]
 
-# How many times an Erdős–Rényi graph is drawn in search of a connected one. If none is connected,
-# edges are added to the last one. Above the threshold p = ln(n)/n, one of the first draws is
-# connected. Far below the threshold, no draw would be.
+# How many times an Erdős–Rényi graph is drawn in search of a connected one. Above the threshold
+# p = ln(n)/n, one of the first draws is connected. Far below the threshold, no draw would be.
 DRAWS = 10
 
 # Weights that a user writes as decimals may add up to this much more than 1, by rounding.
@@ -61,7 +60,6 @@ def torus(n: int) -> Schedule:
     if rows < 2:
         return ring(n)
     columns = n // rows
-    # Each position has an edge to the next one in its row, and to the next one in its column.
     right = ((i, i - i % columns + (i + 1) % columns) for i in range(n))
     down = ((i, (i + columns) % n) for i in range(n))
     return from_edges(n, itertools.chain(right, down))
@@ -78,7 +76,9 @@ def random_regular(n: int, degree: int, seed: str) -> Schedule:
         raise ValueError(f"the degree (neighbours per position) must be at least 1, not {degree}")
     if degree >= n - 1:
         return complete(n)
-    if degree == 2:  # a random pairing is connected with a probability of only about 1/√n
+    # With degree 2, only a single cycle is connected. `_paired` would draw one with a probability
+    # of only about 1/√n.
+    if degree == 2:
         order = _shuffled(range(n), _random(seed, "random-regular", n, 2))
         return from_edges(n, zip(order, order[1:] + order[:1], strict=True))
     degrees = [degree] * n
@@ -201,7 +201,6 @@ def _log2_up(n: int) -> int:
 
 
 def _matching(n: int, random: Random) -> Rows:
-    """Return one round in which random pairs average: neighbours in a random order form a pair."""
     order = _shuffled(range(n), random)
     return mutual_rows(n, ((order[at - 1], order[at], 1 / 2) for at in range(1, n, 2)))
 
@@ -210,8 +209,8 @@ def _random_edges(n: int, probability: float, random: Random) -> Iterator[Pair]:
     """Each pair (i, j), i < j, with this probability. The time depends on the number of edges, not
     of pairs: the number of skipped pairs is drawn at once (geometric distribution)."""
     skipped = _geometric(1 - probability, math.comb(n, 2), random)
-    # The pairs are counted row by row. `at` is the index of the next edge within the row of
-    # `first`.
+    # The pairs are in the order (0, 1), (0, 2), …, (1, 2), … `at` is the index of the next edge,
+    # counted from the pair (first, first + 1).
     at = skipped()
     for first in range(n):
         others = n - 1 - first
@@ -265,13 +264,12 @@ def _with_degrees(degrees: Sequence[int], random: Random) -> list[Pair] | None:
 
 def _paired(degrees: Sequence[int], random: Random) -> list[Pair] | None:
     """The pairing model (Bollobás 1980): each position has as many edge ends as its degree, and the
-    ends are paired at random. A pair that is a loop or a duplicate edge exchanges ends with random
-    edges until it is valid.
+    ends are paired at random. A loop or a duplicate is repaired by `_swap_ends`. Returns None if
+    that fails.
     """
     ends = _shuffled([i for i, degree in enumerate(degrees) for _ in range(degree)], random)
     edges: list[Pair] = []
     known: set[frozenset[int]] = set()
-    # Loops and duplicates, which are repaired at the end.
     invalid: list[Pair] = []
     for first, second in zip(ends[::2], ends[1::2], strict=True):
         pair = frozenset((first, second))
@@ -330,7 +328,6 @@ def _components(n: int, edges: Iterable[Pair]) -> list[list[int]]:
 
 
 def _random(seed: str, *purpose: object) -> Random:
-    """Return a random generator that depends only on the seed and on `purpose`."""
     text = "/".join(map(str, (seed, *purpose)))
     return Random(int.from_bytes(hashlib.blake2b(text.encode(), digest_size=16).digest()))
 

@@ -124,14 +124,11 @@ class Expander:
         return self._rings.neighbours(peer, self._count, self._is_member)
 
     def row(self, peer: str, number: int) -> Row:
-        # All weights are None, so the job's rule decides.
         return dict.fromkeys(sorted(self.links(peer)))
 
 
 class Scheduled:
-    """A topology that is given by a schedule. Its positions are the members in the order of the
-    first hash ring. The schedule is computed when it is first needed after a change of the members.
-    """
+    """A topology that is given by a schedule, which is computed only when it is needed."""
 
     is_local = False
 
@@ -224,8 +221,6 @@ def exact(choice: Choice, usual: Topology, rings: Rings, is_member: IsMember) ->
         is_users_graph = choice.name == "static" or choice.own is not None
         if not is_users_graph:
             return base_k(len(members), 1)
-        # Average along a spanning tree of the user's graph. The function lists the neighbours of a
-        # position.
         positions = {peer: position for position, peer in enumerate(members)}
         return spanning_tree(
             len(members),
@@ -291,9 +286,8 @@ def _static(
             continue
         first = positions[edge.one]
         second = positions[edge.other]
-        # The edge as pairs (receiver, sender).
         directions = [(second, first)] if edge.one_way else [(second, first), (first, second)]
-        weight = edge.weight or 0.0  # an edge without a weight adds nothing to `totals`
+        weight = edge.weight or 0.0
         # Members choose their names freely: two may have the same name, and a name may be another
         # member's id. Skip an edge that becomes invalid in this way: a loop, an edge that raises a
         # receiver's weights above 1, or a duplicate.

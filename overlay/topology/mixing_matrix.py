@@ -84,7 +84,6 @@ def mixing_row(
     The own weight makes the sum 1. With the rule `push`, it is the fraction that this peer did not
     send away.
     """
-    # With `push`, each peer splits its model equally among itself and its partners.
     if rule == "push":
         return 1.0 / (1 + own_degree), push_row(own_degree, degrees)
     row = (uniform_row if rule == "uniform" else metropolis_row)(own_degree, degrees)
@@ -110,9 +109,9 @@ def uniform_row(own_degree: int, degrees: Mapping[Peer, int]) -> dict[Peer, floa
 
 
 def push_row(own_degree: int, degrees: Mapping[Peer, int]) -> dict[Peer, float]:
-    """Weights 1 / (1 + neighbour's out-degree): each peer divides its mass equally among its
-    receivers, so columns sum to 1 even in a directed graph (push-sum: Kempe, Dobra & Gehrke, FOCS
-    2003)."""
+    """Weights 1 / (1 + neighbour's out-degree): each peer splits its vector equally among itself
+    and its receivers, so columns sum to 1 even in a directed graph (push-sum: Kempe, Dobra &
+    Gehrke, FOCS 2003)."""
     return {peer: 1.0 / (1 + degree) for peer, degree in degrees.items()}
 
 
@@ -148,10 +147,9 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
     """1 − ‖W_T ⋯ W₂ W₁ − J/n‖₂^(1/T) for the T rounds of a period, in order: the gap of an average
     round. 1.0 if a period ends with the exact average.
 
-    The remaining disagreement is normalized after every round. Rounding errors in its mean are
-    removed, because mixing would not reduce them. So if the disagreement falls to the size of
-    rounding errors within one round, the average is really exact: a long period of small steps
-    cannot look like that.
+    Over a long period, the product may become tiny although the average is not exact. So it is
+    rescaled after every round, and counts as exact only if a single round shrinks it to rounding
+    errors.
     """
     import numpy as np
 
@@ -163,7 +161,7 @@ def period_gap(matrices: Sequence[Matrix]) -> float:
     disagreement = np.eye(n) - 1.0 / n
     log_scale = 0.0
     # If all columns sum to 1, mixing keeps the mean, so any mean in `disagreement` is a rounding
-    # error.
+    # error. It is removed, because mixing would never reduce it.
     keeps_average = all(np.allclose(matrix.sum(axis=0), 1.0) for matrix in matrices)
     for matrix in matrices:
         before = np.linalg.norm(disagreement)
@@ -190,7 +188,6 @@ def estimated_gap(graph: nx.Graph, rule: Rule = "metropolis") -> float:
     from scipy.sparse.linalg import LinearOperator, eigsh
 
     n = len(graph)
-    # Build W as a sparse matrix from rows of (row, column, weight). The diagonal is added below.
     entries = np.array([*_entries(graph, rule)]).reshape(-1, 3)
     sparse = csr_array((entries[:, 2], entries[:, :2].T.astype(int)), shape=(n, n))
     if abs(sparse - sparse.T).max() > 1e-12:
@@ -229,9 +226,6 @@ def analyse(graph: nx.Graph, rule: Rule = "metropolis") -> Analysis:
 
 
 def _gap(graph: nx.Graph, rule: Rule) -> float | None:
-    """Compute the spectral gap of a small graph, and estimate that of a large one. Returns None in
-    the cases that `Analysis` lists.
-    """
     if 0 < len(graph) <= MAX_DENSE:
         return spectral_gap(mixing_matrix(graph, rule))
     if not len(graph) or graph.is_directed() or rule == "uniform":
@@ -260,9 +254,7 @@ def _entries(graph: nx.Graph, rule: Rule) -> Iterator[tuple[int, int, float]]:
 def _row(
     graph: nx.Graph, rule: Rule, node: Peer, own_degree: int, degrees: Mapping[Peer, int]
 ) -> dict[Peer, float]:
-    """Return the weight that `node` gives to each of its senders, under the rule. `degrees` has
-    each sender's out-degree. Raises ValueError.
-    """
+    """Return the weight that `node` gives to each of its senders."""
     match rule:
         case "metropolis":
             return metropolis_row(own_degree, degrees)

@@ -45,7 +45,6 @@ def own_schedule(function: OwnGraph, n: int, name: str) -> Schedule:
 
 
 def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
-    """Convert the user's edges to pairs of ints. Raises ValueError for an invalid edge."""
     try:
         pairs = [(index(first), index(second)) for first, second in edges]
     except (TypeError, ValueError):
@@ -60,7 +59,6 @@ def _pairs(edges: Any, n: int) -> list[tuple[int, int]]:
 
 
 def _check(schedule: Schedule, n: int) -> None:
-    """Raise ValueError unless the user's schedule has n positions and only valid rows."""
     if schedule.count != n:
         raise ValueError(f"its schedule is for {schedule.count} positions")
     for rows in schedule.rounds:

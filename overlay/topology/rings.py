@@ -33,7 +33,7 @@ class Rings:
         self._network_id = network_id
         self._rings: list[list[Entry]] = [[] for _ in range(count)]
         self._known: set[str] = set()
-        # A cache: a known peer's index on each ring.
+        # The cache of `_indices_of`.
         self._indices: dict[str, list[int]] = {}
         self._shared = False  # whether a fork uses the same lists
 
@@ -90,10 +90,10 @@ class Rings:
                         if still_needed == 0:
                             break
         nearby.discard(peer)
-        # With enough different neighbours, the result stands. Otherwise the network may be small
-        # enough for a full mesh, so count its members.
+        # Skip counting the members if possible: in a full mesh, 2 * `count` neighbours would
+        # already be all other members.
         if len(nearby) >= 2 * count and is_member(peer):
-            return frozenset(nearby)  # also correct if these are all members
+            return frozenset(nearby)
         all_members = self._members_up_to(2 * count + 1, is_member)
         if all_members is None:  # too many for a full mesh
             return frozenset(nearby)
@@ -147,7 +147,6 @@ class Rings:
         return indices
 
     def _before_change(self) -> None:
-        """Drop the cached indices, and copy the rings if a fork shares them."""
         self._indices = {}
         if self._shared:
             self._rings = [list(ring) for ring in self._rings]

@@ -1,13 +1,10 @@
 """Defines `Schedule`, the data structure that says who averages with whom in each round.
 
-Peers are numbered by positions, 0 to n − 1.
-
 Rules kept here:
 - a schedule is plain, immutable data; the caller maps positions to peers;
 - row i contains the weights of the vectors that position i averages: `rows[i][j] = w` adds w times
-  j's vector, and i's own vector has the rest, 1 − sum. For a weight of None, the job's rule decides
-  (Metropolis or uniform);
-- a schedule repeats: round r uses `rounds[r % period]`, and there is always at least one round;
+  j's vector, and i's own vector has the rest, 1 − sum. For a weight of None, the job's rule
+  decides;
 - links are symmetric even if only one end sends its vector.
 """
 
@@ -140,7 +137,6 @@ _ABSENT = -1.0  # marks a missing edge; it differs from None and from every weig
 
 
 def _one_way_receivers(rounds: Iterable[Rows]) -> dict[int, frozenset[int]]:
-    """For each position, the receivers that do not send their vectors back in the same round."""
     receivers: defaultdict[int, set[int]] = defaultdict(set)
     for rows in rounds:
         for position, row in enumerate(rows):

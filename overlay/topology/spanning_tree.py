@@ -31,13 +31,11 @@ def spanning_tree(n: int, neighbours: Callable[[int], Iterable[int]]) -> Schedul
             at = max(free[child], free[parent])
             free[child] = free[parent] = at + 1
             upwards.append((at, child, parent))
-    # The number of rounds on the way up.
     count = max(free, default=0)
-    # `rounds[r][i][j]` is the weight that position i gives to its partner j in round r. Its own
-    # vector has the remaining weight.
+    # `rounds[r][i][j]` is the weight that position i gives to its partner j in round r.
     rounds: list[list[dict[int, float | None]]]
     rounds = [[{} for _ in range(n)] for _ in range(max(1, 2 * count))]
-    # How many positions each position's vector is the average of.
+    # Each position holds the average of this many original vectors.
     sizes = [1] * n
     for at, child, parent in sorted(upwards):
         sizes[parent] += sizes[child]
