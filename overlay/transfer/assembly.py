@@ -37,7 +37,8 @@ def chunk_at(request: int, data: memoryview, offset: int, *, has_checksums: bool
 
 def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
     """Parse a chunk's header from the first bytes of a message of `size` bytes. Return the chunk
-    without its data, and the offset of the data. Return None for any other message."""
+    without its data, and the index in `start` at which the data begin. Return None for any other
+    message."""
     if start[: len(CHUNK_START)] != CHUNK_START:
         return None
     unpacker = msgpack.Unpacker(max_buffer_size=len(start))
@@ -49,7 +50,7 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
     kind_at = len(CHUNK_START) + unpacker.tell()  # the byte that gives the kind of bin
     if kind_at >= len(start):
         return None
-    begin = kind_at + 1 + SIZE_BYTES.get(start[kind_at], 0)  # the data follow the length field
+    begin = kind_at + 1 + SIZE_BYTES.get(start[kind_at], 0)  # after the length field
     if begin > len(start):
         return None
     if not all(type(number) is int for number in (request, offset, crc32)):
@@ -66,8 +67,7 @@ class Assembly:
         self.offer = offer
         self.buffer = allocate(offer.size_bytes, scope)
         self.damaged: list[int] = []  # offsets of chunks that must be sent again
-        # The offset at which the transfer was last resumed.
-        self.resumed_at = 0
+        self.resumed_at = 0  # the offset at which the transfer was last resumed
         self._missing = set(range(0, offer.size_bytes, CHUNK_BYTES))
 
     def is_of(self, offer: Offer) -> bool:

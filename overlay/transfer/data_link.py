@@ -16,9 +16,10 @@ Accept before it sends the chunks. In these two cases, the receiver ends every t
 
 Rules kept here:
 - the task that reads never sends, so two busy ends cannot block each other;
-- transfers are bounded: in each direction MAX_REQUESTS, and MAX_AHEAD that were requested ahead;
-  two uploads per stream, of successive versions; MAX_RETRIES repeated chunks per upload. Wants, and
-  messages that belong to no transfer, have a rate limit;
+- each direction has at most MAX_REQUESTS transfers, and MAX_AHEAD more that were requested ahead.
+  An upload repeats at most MAX_RETRIES chunks;
+- a *stray* message belongs to no transfer, because it may arrive after its transfer has ended.
+  Stray messages and Wants have a rate limit;
 - a transfer without progress for STALLED_S ends;
 - chunks are sent one after the other, and TCP's backpressure is the flow control.
 """
@@ -73,7 +74,6 @@ LARGE_BYTES = 256 * 1024
 class Blob:
     """Data that this peer offers to a neighbour."""
 
-    # The blob's number in its stream.
     version: int
     # Identifies the structure of the data; the receiver compares it with its own.
     layout: str
@@ -121,11 +121,9 @@ class DataLink:
     ) -> None:
         """`provider` supplies the blobs that the other end requests.
 
-        `count(kind)` applies the rate limits: it counts a Want, or a STRAY message (one that
-        belongs to no transfer), and returns a description of the exceeded limit, or ''. `allocate`
-        supplies the memory for a received blob. `has_checksums` says whether both ends check the
-        data themselves, which is needed without TLS. `version` is the protocol version of this
-        link.
+        `count(kind)` counts a Want or a STRAY message, and returns a description of the exceeded
+        rate limit, or ''. `has_checksums` is true on a link without TLS. `version` is the link's
+        protocol version.
         """
         self._has_checksums = has_checksums
         self._protocol_version = version
@@ -136,7 +134,6 @@ class DataLink:
         self._count_message = count
         self._speeds = speeds or Speeds()
         self._allocate = allocate
-        # Cancelling this ends the link.
         self._cancel_scope = trio.CancelScope()
         self._sender = Sender(socket)
         self._fetches: dict[int, Fetch] = {}  # by this end's number of the request
@@ -179,11 +176,7 @@ class DataLink:
         self.end()
 
     async def _read(self, nursery: trio.Nursery) -> None:
-        """Read and handle messages until ConnectionLost or WireError is raised.
-
-        A message may arrive after its transfer has ended, so such stray messages are allowed up to
-        a rate limit.
-        """
+        """Read and handle messages until ConnectionLost or WireError is raised."""
         while True:
             # None means that there is no message to decode, but data of chunks or a ping may have
             # arrived.
@@ -203,7 +196,6 @@ class DataLink:
                 self._deliver_to_fetch(message)
 
     def _check_rate(self, kind: type[Want] | str) -> None:
-        """Count a message of this kind. Raises WireError if the other end sends too many."""
         if exceeded := self._count_message(kind):
             raise WireError(exceeded)
 
@@ -228,7 +220,6 @@ class DataLink:
         Raises FetchFailed; Interrupted when the link ends. The caller sets the timeout.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
-        # With `at_once`, the sender sends the chunks without waiting for an Accept.
         at_once = self._protocol_version >= AT_ONCE_SINCE
         if ahead and not at_once:
             raise FetchFailed("this neighbour's version takes no requests ahead")
@@ -244,13 +235,11 @@ class DataLink:
         self._send(want)
         fetch = self._fetches[want.request] = Fetch(want, check, progress, self._send, interrupted)
         try:
-            # `stalls` is a cancel scope that ends the wait if the transfer makes no progress.
             with fetch.stalls:
                 await fetch.ended.wait()
             offer, data = fetch.result(self._protocol_error)
         except BaseException:
-            # The fetch has failed or was cancelled. Tell the sender to stop, unless it has declined
-            # the request itself.
+            # The fetch has failed or was cancelled, so tell the sender to stop.
             if not fetch.is_declined:
                 self._send(Finish(want.request))
             raise
@@ -314,7 +303,6 @@ class DataLink:
         self._arrived(*receiving)
 
     def _arrived(self, fetch: Fetch, chunk: Chunk) -> None:
-        """Note that a chunk's data are in the blob's memory, and check them if necessary."""
         assert fetch.assembly is not None
         fetch.assembly.arrived(chunk, is_checked=self._has_checksums)
         fetch.has_progress = True
@@ -359,8 +347,8 @@ class DataLink:
                 upload.decline(str(error))
             await trio.lowlevel.checkpoint_if_cancelled()
             self._sender.add(upload)
-            # An upload `stays` if an Accept or an Again may still come. It waits here for the
-            # receiver's Finish, or until it stalls. `_on_sent` ends any other upload.
+            # An upload that `stays` waits here for the receiver's Finish, or until it stalls.
+            # `_on_sent` ends any other upload.
             if not upload.stays:
                 return
             await trio.sleep_forever()
@@ -406,7 +394,6 @@ class DataLink:
 
 
 def _is_full(wants: list[Want], *, ahead: bool) -> bool:
-    """Return whether `wants` has reached the limit for requests of this kind (ahead or not)."""
     return sum(want.ahead == ahead for want in wants) >= (MAX_AHEAD if ahead else MAX_REQUESTS)
 
 

@@ -1,8 +1,6 @@
 """The state of one fetch, which `data_link` updates as the sender's messages arrive.
 
-The receiver sends a `Want`. The sender answers with a `Decline`, or with an `Offer` (size and
-digest) and then the blob in `Chunk`s. The link's reader task does the work, so the task that has
-asked for the blob wakes only once.
+The link's reader task does the work, so the task that has asked for the blob wakes only once.
 """
 
 from __future__ import annotations
@@ -45,13 +43,12 @@ class Fetch:
     progress: Progress
     # Sends a message to the blob's sender.
     send: Callable[[DataMessage], None]
-    assembly: Assembly | None  # before the offer: None, or the rest of an interrupted transfer
+    assembly: Assembly | None  # before the offer: None, or what an interrupted transfer has left
     ended: trio.Event = field(default_factory=trio.Event)
     # Its deadline moves forward whenever data arrive, so it expires only if the transfer stalls.
     stalls: trio.CancelScope = field(default_factory=trio.CancelScope)
     offer: Offer | None = None  # None until an offer has passed `check`
     failure: FetchFailed | None = None
-    # Whether the sender has answered with Decline.
     is_declined: bool = False
     # When the offer arrived, on Trio's clock.
     began_s: float = 0.0
@@ -122,7 +119,6 @@ class Fetch:
         raise FetchFailed(f"received nothing for {STALLED_S:.0f} s")
 
     def _finish_or_keep_waiting(self, assembly: Assembly) -> None:
-        """End the wait if the blob is complete. Otherwise, extend the deadline for more data."""
         if assembly.complete:
             self.ended.set()
         else:

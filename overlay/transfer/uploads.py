@@ -1,15 +1,10 @@
 """The sending side of a data link: its uploads, and the one task that writes all its messages.
 
-An upload answers a `Want` with a `Decline`, or with an `Offer` followed by the blob in chunks. The
-receiver may send `Accept` (start sending, in older protocol versions), `Again` (repeat a damaged
-chunk) and `Finish`.
-
 Rules kept here:
 - only the task `Sender.run` waits for the connection, so the link's reader never does;
 - the messages of this end's fetches go first, in their order. The uploads are served round-robin;
 - an upload makes its next message when the connection can take it, so nothing piles up for a
-  receiver that does not read;
-- a link that accepts no bytes for BLOCKED_S ends.
+  receiver that does not read.
 """
 
 from __future__ import annotations
@@ -32,10 +27,9 @@ MAX_RETRIES = 5
 # A transfer without progress for this long ends. Even on a connection of 0.6 Mbit/s with the
 # maximum number of transfers, each transfer receives a chunk within this time.
 STALLED_S = 30.0
-# A link that accepts no bytes for this long ends. The time can be long, because the connection
-# itself notices when the other side is gone. It must be long: a connection that carried 8 KB/s, as
-# through a busy relay, accepted nothing for 48 s, until the kernels' buffers of some MB had room
-# again.
+# A link that accepts no bytes for this long ends. At 8 KB/s, as through a busy relay, the kernels'
+# full buffers have blocked a working connection for 48 s. A long limit does no harm, because the
+# connection itself notices when the other side is gone.
 BLOCKED_S = 180.0
 
 NO_DATA = memoryview(b"")
@@ -58,7 +52,7 @@ class Upload:
     _data: memoryview = NO_DATA  # the blob
     # Where in the blob each chunk begins that remains to be sent.
     _offsets: deque[int] = field(default_factory=deque)
-    _is_accepted: bool = False  # whether the chunks may be sent
+    _is_accepted: bool = False  # whether the chunks may be sent: after an Accept, or `at_once`
     # How many chunks the receiver has requested again.
     _retries: int = 0
 
@@ -135,7 +129,7 @@ class Sender:
 
     def __init__(self, socket: DataSocket) -> None:
         self._socket = socket
-        self._fetch_messages: deque[bytes] = deque()  # encoded; they go before all uploads
+        self._fetch_messages: deque[bytes] = deque()
         self._rotation: dict[Upload, None] = {}  # the uploads with messages, as an ordered set
         self._has_work = trio.Event()
 
@@ -167,7 +161,6 @@ class Sender:
         while True:
             await self._has_work.wait()
             is_written = False
-            # Go on while a message waits, a begun message is unfinished, or a ping needs its pong.
             while (
                 self._fetch_messages or self._rotation or not is_written or self._socket.is_pinged
             ):
