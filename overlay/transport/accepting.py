@@ -3,7 +3,7 @@
 Rules kept here:
 - an error of one connection ends only that connection, whether it occurs in `accept`, in the
   handler or in `close`. `trio.serve_listeners` would end the whole program;
-- a listener warns of its first error. Later ones have the level debug: they could fill the log.
+- a listener warns only of its first error, because more warnings could fill the log.
 """
 
 from __future__ import annotations
@@ -46,8 +46,7 @@ async def open_listeners(host: str, port: int) -> list[trio.SocketListener]:
                 listening.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             sockets.bind(listening, address).listen(BACKLOG)
             listeners.append(trio.SocketListener(trio.socket.from_stdlib_socket(listening)))
-        # Success: keep the sockets open.
-        stack.pop_all()
+        stack.pop_all()  # keep the sockets open
     if not listeners:
         raise OSError(errno.EAFNOSUPPORT, f"this system has no sockets for addresses like {host}")
     return listeners

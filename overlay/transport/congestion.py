@@ -1,17 +1,15 @@
 """Tunes TCP for sending models: asks for the congestion control BBR, and limits the packet size.
 
-Peers send their models once per training round, and the connection is idle in between.
-
-After such a pause, Linux resets the congestion window of cubic and reno (slow start, RFC 5681,
-section 4.1), so 400 kB need five to seven round trips in every round. BBR keeps its window. Sending
-a few bytes during a pause would not help: the window also shrinks while it is not filled (RFC
-2861).
+Peers send their models once per round, and the connection is idle in between. After such a pause,
+Linux resets the congestion window of cubic and reno (slow start, RFC 5681, section 4.1), so 400 kB
+need five to seven round trips in every round. BBR keeps its window. Sending a few bytes during a
+pause would not help: the window also shrinks while it is not filled (RFC 2861).
 
 Rules kept here:
-- the system's choice stays where BBR gains nothing and its pacing would cost processor time: on a
-  short path, and where the system keeps windows anyway. Only cubic and reno are replaced;
-- a system may refuse: BBR is a module, and other users than root get only what is listed in
-  `net.ipv4.tcp_allowed_congestion_control`. Other systems than Linux have no such choice.
+- BBR costs processor time, so it replaces only cubic and reno, and only where it helps: the round
+  trip is not very short, and the system is set to reset windows;
+- Linux may refuse: BBR is a kernel module, and users other than root get only what is listed in
+  `net.ipv4.tcp_allowed_congestion_control`. Other systems offer no choice.
 """
 
 from __future__ import annotations

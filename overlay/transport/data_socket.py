@@ -36,17 +36,17 @@ from overlay.wire.codec import WireError
 # The event loop reads this much at once before a thread takes over. It takes half a millisecond,
 # which is twice the cost of switching to a thread.
 INLINE_BYTES = 512 * 1024
-# If messages have arrived together, `receive` returns up to MESSAGES_A_BURST of them before it lets
-# other tasks run. It lets them run earlier if MAX_RECEIVING_S has passed, which happens when
-# TLS records without data come between the messages.
+# Yielding to the scheduler for every small message is slow. So `receive` returns a burst of up to
+# MESSAGES_A_BURST waiting messages before it lets other tasks run. The burst also ends after
+# MAX_RECEIVING_S, because TLS records without data can make each message slow to read.
 MESSAGES_A_BURST = 8
 MAX_RECEIVING_S = 0.002
 # Small messages are joined up to this size, so that they share a TLS record and a system call.
 JOINED_BYTES = 16 * 1024
-# The longest time of one call that reads or writes.
+# The longest time of one call of `_read` or `_write`.
 BURST_S = 0.05
-# How long a thread waits for the connection to become ready. After that, the event loop waits
-# instead.
+# How long a thread waits for the connection to become ready, before the event loop waits instead.
+# In the event loop, `_read` and `_write` get a `patience_s` of 0.
 PATIENCE_S = 0.005
 # `place` gets this many first bytes of a message to decide where the rest belongs. It is a multiple
 # of 4, the length of a websocket mask, so that the rest can be unmasked separately.
@@ -107,7 +107,6 @@ class DataSocket:
         self.place: Place = _place_nothing
         self.placed: Callable[[], None] = _do_nothing
         """Called after each message for whose rest `place` returned memory, in the same thread."""
-        # The parser of incoming frames. It yields the memory that the next bytes must fill.
         self._frames = self._read_frames()
         self._read_target = next(self._frames)  # where the next received bytes belong
         # Complete messages that were not placed, and that `receive` has not returned yet.
@@ -116,9 +115,8 @@ class DataSocket:
         self._must_wake_caller = False
         # A message is being received into the memory from `place`.
         self._is_placing = False
-        # When the progress within a message was last reported.
+        # When the progress within a message was last reported, and `bytes_received` at that time.
         self._progress_reported_at = 0.0
-        # `bytes_received` at that time.
         self._progress_reported_bytes = 0
         self._idle_frames = 0  # the pings and pongs since the last message
         # The number of calls of `receive` since it last let other tasks run, and when that was.
@@ -155,7 +153,6 @@ class DataSocket:
         Returns None if a message was placed instead, if a slow message has made progress, or if a
         ping has come. Raises ConnectionLost, and WireError for invalid frames.
         """
-        # Yielding to the scheduler for every small message is slow, so do it only once a burst.
         self._calls_in_burst += 1
         is_late = self._end.has_socket and time.perf_counter() > self._burst_began + MAX_RECEIVING_S
         if self._calls_in_burst < MESSAGES_A_BURST and not is_late:
@@ -164,8 +161,7 @@ class DataSocket:
             await self._let_others_run(State.BUSY)
         with _as_connection_lost():
             while not self._received:
-                # Read in the event loop first. If data keep coming (BUSY), go on in a thread. A
-                # stream without a socket of its own is always read in the event loop.
+                # Read in the event loop first. If data keep coming, go on in a thread.
                 state = self._read(0.0)
                 if state is State.BUSY and self._end.has_socket:
                     state = await trio.to_thread.run_sync(
@@ -202,10 +198,7 @@ class DataSocket:
         return has_grown
 
     def _read(self, patience_s: float) -> State:
-        """Read until a message that is not placed is complete, or until reading must pause. Returns
-        why it has stopped. A thread waits up to `patience_s` for more data; the event loop passes
-        0.
-        """
+        """Read until a message that is not placed is complete, or until reading must pause."""
         deadline = time.perf_counter() + BURST_S
         in_thread = patience_s > 0
         inline_bytes_left = INLINE_BYTES
@@ -260,9 +253,7 @@ class DataSocket:
                 raise WireError(f"a frame that begins with {first:#x} is not a binary message")
 
     def _read_message(self, size: int, key: bytes) -> Generator[memoryview, None, None]:
-        """Parse the payload of a binary frame, like `_read_frames`. `key` is the frame's mask key,
-        or empty. The payload's beginning is shown to `place`, which may name memory for the rest.
-        """
+        """Parse a binary frame's payload for `_read_frames`. `key` is its mask, or empty."""
         if size > self._max_message_bytes:
             raise WireError(f"a message of {size} bytes is over the limit")
         self._idle_frames = 0
@@ -280,7 +271,6 @@ class DataSocket:
         self._must_wake_caller = True
 
     def _on_control(self, opcode: int, payload: bytearray) -> None:
-        """Handle a close, ping or pong frame."""
         self._idle_frames += 1
         if opcode == CLOSE:
             # The payload of a close frame is a status code of two bytes, followed by the reason.
@@ -322,9 +312,7 @@ class DataSocket:
         return state is State.DONE
 
     def _write(self, messages: Iterator[Message], patience_s: float) -> State:
-        """Write the queued bytes and then `messages`, for at most BURST_S. Returns why it has
-        stopped. A thread waits up to `patience_s` for a full connection; the event loop passes 0.
-        """
+        """Write the queued bytes and then `messages`, until all are sent or writing must pause."""
         deadline = time.perf_counter() + BURST_S
         in_thread = patience_s > 0
         while time.perf_counter() < deadline:
@@ -374,7 +362,7 @@ class DataSocket:
     def _frame(self, opcode: int, start: bytes, rest: memoryview) -> Message:
         """Wrap a message in a websocket frame. Returns the frame in two parts, like the message."""
         size = len(start) + len(rest)
-        # The header's length of 7 bits, and the number of further bytes that hold the real length.
+        # `_read_frames` shows the header's layout.
         if size < 126:
             short_length, length_bytes = size, 0
         elif size < 1 << 16:

@@ -23,9 +23,7 @@ def local_end(stream: Any) -> Endpoint | None:
 
 
 def remote_end(stream: Any) -> Endpoint | None:
-    """Return the IP address and port of the other machine's end of a stream, or None as `local_end`
-    does.
-    """
+    """Like `local_end`, for the other machine's end."""
     return _end_of(stream, "getpeername")
 
 
@@ -37,7 +35,6 @@ def socket_below(stream: Any) -> trio.SocketStream | None:
 
 
 def _end_of(stream: Any, which: str) -> Endpoint | None:
-    """Ask the stream's socket for an address. `which` names the socket's method to call."""
     if (below := socket_below(stream)) is None:
         return None
     try:

@@ -1,15 +1,10 @@
 """Protects a websocket against floods of *idle frames*, which complete no message.
 
-These are pings, pongs and empty fragments. Such a frame costs the sender six bytes, and the
-receiver twenty microseconds and memory in the websocket library. So `websocket.WatchedStream` has
-them counted here before the library parses them.
+These are control frames such as pings, and all fragments of a message except the last. An empty one
+costs the sender six bytes, and the receiver twenty microseconds and memory in the websocket
+library. So `websocket.WatchedStream` has them counted here before the library parses them.
 
-Rules kept here:
-- counted are control frames, and all fragments of a message except the last. Each complete message
-  reduces the count;
-- bytes before the end of the handshake are not frames;
-- only an incomplete frame header is stored; masks and payloads are skipped;
-- invalid frames are not detected here: the library rejects them.
+Only the frames' headers are read. Invalid frames are left to the library, which rejects them.
 
 Source: RFC 6455, section 5.2 (base framing protocol) and 5.5 (control frames).
 """
@@ -42,13 +37,13 @@ EXTENDED_LENGTH_BYTES = {126: 2, 127: 8}
 class FrameCount:
     """Counts the idle frames that one end receives.
 
-    A client starts to count after the blank line that ends the server's handshake response. A
-    server starts after it has sent its own response, by calling `begin`.
+    Counting starts after the blank line that ends the other side's part of the HTTP handshake. A
+    server also calls `begin` when it sends its response.
     """
 
     def __init__(self) -> None:
         self._begun = False  # whether the HTTP handshake is over
-        self._idle = 0  # frames that completed no message, minus FRAMES_A_MESSAGE per message
+        self._idle = 0
         self._skip = 0  # bytes until the next frame
         self._head = b""  # an incomplete header
 
@@ -60,8 +55,7 @@ class FrameCount:
 
     def feed(self, data: bytes | bytearray) -> bool:
         """Count the frames in the received bytes. Returns False if too many frames are idle."""
-        # During the handshake, only look for the blank line. It may be split over two reads, so
-        # `_head` keeps the last two bytes. The bytes after the blank line are frames.
+        # The blank line may be split over two reads, so `_head` keeps the last two bytes.
         if not self._begun:
             data = self._head + data
             blank = BLANK_LINE.search(data)
@@ -75,7 +69,6 @@ class FrameCount:
         # Jump from header to header. `at` is the position of the next header in `frames`.
         while (size := _frame_bytes(frames, at)) is not None:
             first = frames[at]
-            # A frame completes a message if it is final, and is a data frame and no control frame.
             completes = first & FINAL and first & OPCODE < FIRST_CONTROL_OPCODE
             self._idle = max(0, self._idle - FRAMES_A_MESSAGE) if completes else self._idle + 1
             if self._idle > MAX_IDLE_FRAMES:

@@ -11,7 +11,7 @@ from overlay.addresses import split_address
 MAX_NAME_BYTES = 253  # RFC 1035, section 2.3.4
 # One part of a name, between two dots.
 LABEL = re.compile(r"[a-z0-9_-]{1,63}")
-# A name whose last part is a number is an IP address: resolvers also read `127.1` and `0x7f000001`
+# A name whose last label is a number is an IP address: resolvers also read `127.1` and `0x7f000001`
 # as IPv4 addresses.
 NUMBER = re.compile(r"[0-9]+|0x[0-9a-f]+")
 

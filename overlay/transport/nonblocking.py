@@ -3,14 +3,13 @@
 Rules kept here:
 - `read_into` and `write` return at once. A task then awaits `readable` or `writable`; a thread
   waits with `wait_readable` or `wait_writable`, for a bounded time;
-- one task or thread reads and another one writes. Both use the TLS state, which a lock protects for
-  at most RECEIVE_BYTES at a time. If one task did both directions, heartbeats would be late;
-- OpenSSL reads from a buffer and never from the socket. With a socket, one call would not return
-  for as long as TLS records without data arrive (see `tls_stream`). Python 3.11 has no kernel TLS;
-- a task that waits for data notices a dead connection after LOST_S: a data link has no heartbeats,
-  and TCP's own timeout is about 15 minutes. TCP_USER_TIMEOUT (RFC 5482) would also end live ones:
-  Linux counts the time in which the other side takes no data because it limits its bandwidth.
-  On Windows and macOS, such a connection lasts until TCP itself gives up.
+- one task or thread reads and another one writes; with one for both, heartbeats would be late. They
+  share the TLS state under a lock, which each holds for at most RECEIVE_BYTES of data;
+- OpenSSL reads from a buffer and never from the socket (`tls_stream` says why). Python 3.11 has no
+  kernel TLS;
+- on Linux, a task that waits for data notices a dead connection after LOST_S. A data link has no
+  heartbeats, and TCP itself gives up only after about 15 minutes. The option TCP_USER_TIMEOUT (RFC
+  5482) is no help: it also ends a live connection whose receiver pauses to limit its bandwidth.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ INLINE_RECEIVE_BYTES = 64 * 1024
 # and OpenSSL's answers to the other side's key updates.
 MAX_PENDING_BYTES = 512 * 1024
 SEND_BYTES = 128 * 1024  # encrypted at once; each link keeps a buffer of this size
-# A connection is lost when the other side answers nothing for LOST_S. This is checked every LOOK_S.
+# A connection is lost when an acknowledgement is overdue for LOST_S. This is checked every LOOK_S.
 LOST_S = 20.0
 LOOK_S = 5.0
 # While the other side's TCP window is closed, the kernel sends probes. This many unanswered probes
@@ -54,9 +53,7 @@ class End(Protocol):
         """Read up to len(memory) bytes. None if there is nothing to read, 0 at the end."""
 
     def write(self, data: memoryview) -> int:
-        """Write as much of `data` as possible. Returns the number of bytes; 0 if the connection is
-        full.
-        """
+        """Write as many bytes as the connection takes now, and return their number."""
 
     def flush(self) -> bool:
         """Try to send all bytes that `write` has accepted. Returns whether none are left."""
@@ -122,7 +119,6 @@ class SocketEnd:
         return sockets.wait_until_ready(self._socket, seconds, to_write=True)
 
     async def readable(self) -> None:
-        # A quiet connection is fine. Count only the time in which an acknowledgement is overdue.
         silent_s = 0.0
         while silent_s < LOST_S:
             with trio.move_on_after(LOOK_S):
@@ -171,8 +167,7 @@ class TlsEnd:
         # exception.
         self._is_drained = False
         self._received = memoryview(bytearray(RECEIVE_BYTES))  # the buffer for reading the socket
-        # Encrypted bytes that were taken from `_outgoing`, and that the socket has not accepted
-        # yet.
+        # Bytes that were taken from `_outgoing`, and that the socket has not accepted yet.
         self._unsent = memoryview(b"")
 
     def read_into(self, memory: memoryview, *, in_thread: bool = False) -> int | None:

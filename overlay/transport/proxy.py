@@ -6,8 +6,8 @@ addresses, and ranges such as 10.0.0.0/8. The proxy only passes on bytes (CONNEC
 
 Rules kept here:
 - an error has the proxy's answer and a remedy, but never the password;
-- a password that was refused is not sent again for REFUSED_S, because a few wrong ones lock an
-  account. Until the proxy has answered once, further connections wait for that answer.
+- a few wrong passwords lock the user's account. So only one connection at a time sends a password
+  that is not proven yet, and a refused password is not sent again for REFUSED_S.
 """
 
 from __future__ import annotations
@@ -36,8 +36,7 @@ log = logging.getLogger("gossipd.overlay")
 MAX_ANSWER_BYTES = 16 * 1024
 # How long to wait for a direct connection before the proxy is asked.
 DIRECT_S = 1.0
-# How long a refused password is not sent again. User directories usually count wrong passwords for
-# half an hour.
+# Longer than the half hour for which login systems usually count wrong passwords.
 REFUSED_S = 3600.0
 FIRST_ANSWER_S = 5.0  # a proxy that takes longer has accepted the password, and is connecting
 PORTS = {"http": 80, "https": 443}  # the default port for each scheme of a proxy's URL
@@ -105,11 +104,11 @@ class _ProxyState:
     # When that was, on Trio's clock.
     refused_at: float = -math.inf
     # True once the proxy has answered without asking for authentication, or has taken longer than
-    # FIRST_ANSWER_S. Requests are then no longer made inside `password_lock`.
+    # FIRST_ANSWER_S.
     accepts_password: bool = False
-    # Held during the first request with a password, so that other connections wait for its answer.
+    # Held during a request with an unproven password, so that others wait for its answer.
     password_lock: trio.Lock = field(default_factory=trio.Lock)
-    # Each (host, port) whose last connection went through the proxy. It gets no direct attempt.
+    # Each (host, port) whose last connection went through the proxy.
     proxied_targets: set[tuple[str, int]] = field(default_factory=set)
 
 
@@ -205,11 +204,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     if (parts := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
     state = _state()
-    # A few wrong passwords lock the user's account. So while the password is unproven, the request
-    # is made inside the lock, and only one connection at a time can send it. Later requests are
-    # made after the lock, in parallel.
     async with state.password_lock:
-        # The proxy has refused the password recently: fail without sending it again.
         if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
             raise ProxyFailed(state.refusal)
         if parts.username and not state.accepts_password:
@@ -217,8 +212,7 @@ async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
             # password.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
                 return await _tunnel(parts, host, port)
-            # This line is reached only if FIRST_ANSWER_S has passed without an answer. A refusal
-            # would have come sooner, so the password counts as accepted. Ask again below.
+            # The time is over. A refusal would have come sooner, so ask again without the lock.
             state.accepts_password = True
     return await _tunnel(parts, host, port)
 
@@ -250,11 +244,10 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
             raise ProxyFailed(Failure(f"{broken}: it has closed")) from None
         state.accepts_password = not answer.wants_authentication
         if answer.status.startswith("2"):
-            unless_open.pop_all()  # the tunnel is open, so keep the connection
+            unless_open.pop_all()
             return stream
         refusal = _explain_refusal(name, answer)
         if answer.wants_authentication and parts.username:
-            # The password was refused. `connect_through` does not send it again for REFUSED_S.
             state.refusal = refusal
             state.refused_at = trio.current_time()
             log.warning("%s. The proxy is not asked again for an hour", refusal)
@@ -262,7 +255,6 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
 
 
 def _explain_refusal(proxy_name: str, answer: _Answer) -> Failure:
-    """Turn the proxy's refusal into a cause and a remedy for the user."""
     offers_basic = any(scheme.lower() == "basic" for scheme in answer.schemes)
     if answer.wants_authentication and answer.schemes and not offers_basic:
         offered = " or ".join(answer.schemes)[:80]

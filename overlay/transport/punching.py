@@ -6,8 +6,8 @@ which both are connected, and dial from the ports of those connections. Most rou
 port for all connections from one socket address. With routers that choose a random port for each
 connection, hole punching never succeeds.
 
-An attempt also fails if the kernel has given the same port to a connection with another target.
-The callers try again, each time over a new connection to the relay.
+The kernel may also have given the same local port to an unrelated connection, and the attempt then
+fails. So the callers try again, each time over a new connection to the relay.
 
 Sources: RFC 5128, section 3.4 (hole punching); RFC 9293, section 3.5 (simultaneous open).
 """

@@ -24,10 +24,8 @@ class Bandwidth:
     def __init__(self, clock: Callable[[], float] = time.perf_counter) -> None:
         self.bytes_per_s = 0.0
         self._clock = clock
-        # The bytes in the bucket.
-        self._left = 0.0
-        # When the bucket was last refilled.
-        self._at = clock()
+        self._left = 0.0  # the bytes in the bucket
+        self._at = clock()  # when the bucket was last refilled
 
     def take(self, wanted: int) -> int:
         """Take up to `wanted` bytes from the bucket. Returns how many may be transferred now."""
@@ -83,7 +81,7 @@ def let_tasks_run_soon() -> None:
 
 
 class Resources:
-    """The shared resources of one peer. `allocate` supplies the memory for received data.
+    """The shared resources of one peer.
 
     Only one thread reads and one thread writes at a time, because more threads would delay
     heartbeats.
@@ -93,6 +91,6 @@ class Resources:
         self.allocate = allocate
         self.upload = Bandwidth()
         self.download = Bandwidth()
-        self.relayed = 256  # limit of connections that it relays for others at a time
+        self.relayed = 256  # the most connections that this peer relays for others at a time
         self.reading = trio.CapacityLimiter(1)
         self.writing = trio.CapacityLimiter(1)

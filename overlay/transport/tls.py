@@ -55,7 +55,7 @@ def contexts(key_file: Path, chain_file: Path, authority: bytes) -> Contexts:
     for context in (pair.server, pair.client):
         context.load_verify_locations(cadata=authority)
         context.load_cert_chain(chain_file, key_file)
-    pair.server.verify_mode = ssl.CERT_OPTIONAL  # enrolment works without one
+    pair.server.verify_mode = ssl.CERT_OPTIONAL  # for enrolment
     pair.client.verify_mode = ssl.CERT_REQUIRED
     pair.server.num_tickets = 0
     return pair
@@ -108,10 +108,10 @@ class Tls:
 async def tls_handshake(
     stream: trio.abc.Stream, context: ssl.SSLContext, *, server_side: bool, name: str | None = None
 ) -> PeerStream:
-    """Start TLS on a connected stream. A client passes the host `name` to send (SNI), if it has
-    one.
+    """Start TLS on a connected stream, and return it with the other end's id. `name` is the host
+    name that a client sends (SNI).
 
-    Closes the stream if it raises HandshakeFailed."""
+    Raises HandshakeFailed, after closing the stream."""
     secure = TlsStream(stream, context, server_side=server_side, host=name)
     try:
         with trio.fail_after(HANDSHAKE_S):

@@ -5,8 +5,8 @@ record itself. `TlsStream` handles several records per call, and so needs half t
 for large messages.
 
 Rules kept here:
-- OpenSSL reads from a buffer and never from the socket: it would handle records without data
-  (KeyUpdate, RFC 8446 section 4.6.3) for as long as they arrive, and no other task would run;
+- OpenSSL reads from a buffer and never from the socket. A read from the socket would not return
+  while records without data arrive (KeyUpdate, RFC 8446 section 4.6.3), so no other task would run;
 - one task may receive while another one sends. A task that receives never waits for one that sends,
   so two busy ends cannot block each other.
 """
@@ -82,9 +82,7 @@ class TlsStream(trio.abc.Stream):
         return self.tls.getpeercert(binary_form=True)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Return at least one byte, and up to `max_bytes` if they have arrived. Returns b'' at the
-        end.
-        """
+        """Return up to `max_bytes`, as soon as any have arrived. Returns b'' at the end."""
         await trio.lowlevel.checkpoint_if_cancelled()
         has_waited = False
         while self._error is None:
@@ -99,7 +97,9 @@ class TlsStream(trio.abc.Stream):
         raise trio.BrokenResourceError from self._error
 
     def _read(self, max_bytes: int) -> bytes:
-        """Decrypt and return the data that have already arrived, without waiting."""
+        """Decrypt and return the data that have already arrived. An error is kept in `_error`, so
+        that the data before it are not lost.
+        """
         parts: list[bytes] = []
         try:
             for _ in range(max(1, max_bytes // RECORD_BYTES)):
@@ -143,13 +143,11 @@ class TlsStream(trio.abc.Stream):
         await self.inner.aclose()
 
     async def _flush(self) -> None:
-        """Send the encrypted bytes that OpenSSL has produced."""
         async with self._sending:
             if self.outgoing.pending:
                 await self.inner.send_all(self.outgoing.read())
 
     async def _fill(self) -> None:
-        """Receive more encrypted bytes and give them to OpenSSL."""
         if data := await self.inner.receive_some(BUFFER_BYTES):
             self.incoming.write(data)
         else:

@@ -33,10 +33,8 @@ class Meter:
     """Sums up the traffic of all sockets of a peer, both open and closed."""
 
     def __init__(self) -> None:
-        # The sum over the closed sockets.
-        self._ended = Traffic()
-        # The value says whether it is a data link.
-        self._open: dict[Socket, bool] = {}
+        self._ended = Traffic()  # the sum over the closed sockets
+        self._open: dict[Socket, bool] = {}  # for each socket: whether it is a data link
 
     def opened(self, socket: Socket, *, is_data: bool) -> None:
         """Start to count a socket."""

@@ -158,7 +158,6 @@ class Tcp:
         if host == "*":
             with suppress(OSError):  # a machine without IPv6
                 listeners += await open_listeners("::", actual_port)
-        # Keep packets small enough for VPNs, which drop large ones.
         if not is_loopback(host):
             for listener in listeners:
                 limit_segments(listener.socket)
@@ -353,8 +352,7 @@ class WatchedStream(trio.abc.Stream):
         # more messages, and one read of the socket.
         self._max_pending_bytes = (MESSAGE_QUEUE + 2) * max_message_bytes + RECEIVE_BUFFER_BYTES
         self._bytes_at_last_message = 0
-        self._frames = FrameCount()  # limits the frames that arrive without completing a message
-        # Limits the time of the handshake. It is cancelled at once if the stream ends.
+        self._frames = FrameCount()
         self.handshake_scope: trio.CancelScope | None = None
         # Whether the websocket handshake has succeeded.
         self.established = False
@@ -409,8 +407,7 @@ class WatchedStream(trio.abc.Stream):
             raise
         self.bytes_received += len(data)
         pending_bytes = self.bytes_received - self._bytes_at_last_message
-        # trio-websocket's max_message_size does not count empty fragments and pings, so limit them
-        # here. `feed` returns False after too many frames that complete no message.
+        # trio-websocket's own limit, max_message_size, does not count empty fragments and pings.
         if pending_bytes > self._max_pending_bytes or not self._frames.feed(data):
             self.alert = "sent too much data without a complete message"
             await self.aclose()
@@ -428,7 +425,6 @@ class WatchedStream(trio.abc.Stream):
         await self.inner.aclose()
 
     def _ended(self) -> None:
-        """Note that the stream has ended, which cancels a handshake that is still in progress."""
         if self.handshake_scope is not None and not self.established:
             self.handshake_scope.cancel()
 
@@ -450,10 +446,9 @@ async def _open_nursery(
 ) -> AsyncIterator[trio.Nursery]:
     """A nursery that raises `translate(group)` instead of an exception group.
 
-    The exception is raised outside the `except` block, and its variable is deleted. Otherwise the
-    exception would refer to itself, through its context or its traceback. Everything that the
-    traceback holds, such as the buffers of a lost connection, would then stay until the next full
-    garbage collection.
+    The exception is raised outside the `except` block, and its variable is deleted, to avoid a
+    reference cycle through its context or its traceback. A cycle would keep the buffers of a lost
+    connection in memory until the next full garbage collection.
     """
     try:
         async with trio.open_nursery() as nursery:
