@@ -19,7 +19,7 @@ class Timeline:
     def __init__(self) -> None:
         self.now = 1000.0
         self._scheduled: list[tuple[float, int, Action, tuple[Any, ...]]] = []
-        self._count = 0
+        self._count = 0  # orders the actions for the same time
 
     def later(self, delay_s: float, action: Action, *arguments: Any) -> None:
         """Call `action(*arguments)` after `delay_s`."""

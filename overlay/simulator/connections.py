@@ -1,8 +1,7 @@
 """Delivers messages between the peers of the overlay's simulator, as TCP would.
 
 Rules kept here:
-- messages on a link arrive in the order in which they were sent, and the notice that the link has
-  ended arrives last;
+- messages on a link arrive in the order in which they were sent, and the link's end arrives last;
 - while the path between two peers is cut, their messages are *held*, including messages that are
   already in transit. They are delivered at TCP's next retransmission after the path works again;
 - the end of a link is not delivered over a cut path, and is not retransmitted.
@@ -69,7 +68,6 @@ class Transport:
 
     def _arrival(self, connection: Connection, sender: str, delay_s: float) -> float:
         """When a message sent now arrives: not before earlier messages."""
-        # `busy_until` has one entry for each direction, indexed by this truth value.
         direction = sender == connection.dialler
         return max(connection.busy_until[direction], self._network.now + delay_s)
 

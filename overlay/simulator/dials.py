@@ -66,11 +66,8 @@ class Dials:
         self._try_next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
-        """Simulate a dial-back, which tests whether a linked member can be dialled: connect to it,
-        and hang up.
-        """
+        """Simulate a `DialBack`. Only its first address is tried."""
         network = self._network
-        # Only the first address is tried.
         other = next((network.listener(address) for address in effect.addresses), None)
         if other is None or not other.is_up or not self._can_dial(peer, other):
             return
@@ -92,7 +89,7 @@ class Dials:
     def _try_next(
         self, peer: SimulatedPeer, dial: Dial, routes: Iterator[str], outcome: DialOutcome
     ) -> None:
-        """Try the next address in `routes`. If none is left, the dial fails with `outcome`."""
+        """Try the next address in `routes`. `outcome` is the dial's result if none is left."""
         address = next(routes, None)
         if address is None:
             self._fail(peer, dial, 0.0, outcome)
@@ -109,9 +106,6 @@ class Dials:
         routes: Iterator[str],
         outcome: DialOutcome,
     ) -> None:
-        """Try one direct address. `outcome` is the dial's result so far, and `routes` has the
-        remaining addresses.
-        """
         network = self._network
         other = self._network.listener(address)
         outward_s = self._delay_s(1)
@@ -130,7 +124,6 @@ class Dials:
             self._fail(peer, dial, outward_s + return_s, "declined")
         else:
             network.count(DIAL_MESSAGES, DIAL_BYTES)
-            # The last argument is the relay's id, '' for a direct link.
             network.later(outward_s + handshakes_s, self._on_hello, peer, other, dial, return_s, "")
 
     def _try_relayed(
@@ -168,7 +161,7 @@ class Dials:
     def _on_hello(
         self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, back_s: float, relay: str
     ) -> None:
-        """The hello of `peer` arrives at `other`; the answer takes `back_s`."""
+        """The hello of `peer` arrives at `other`. `relay` is an id, or '' for a direct link."""
         network = self._network
         if not peer.running:
             return
@@ -220,7 +213,6 @@ class Dials:
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
             network.later(back_s, peer.do, network.handle, peer, met)
-        # "duplicate" means that `other` is dialling `peer` at the same time.
         crossed = refuse.kind == "duplicate"
         failed = DialFailed(dial.target, "declined", refuse.reason, crossed)
         network.later(back_s, peer.do, network.handle, peer, failed)
@@ -250,6 +242,5 @@ class Dials:
         network.open_link(peer, other, connection, event)
 
     def _fail(self, peer: SimulatedPeer, dial: Dial, delay_s: float, outcome: DialOutcome) -> None:
-        """Tell the peer's machine after `delay_s` that its dial has failed."""
         event = DialFailed(dial.target, outcome, reason=outcome)
         self._network.later(delay_s, peer.do, self._network.handle, peer, event)

@@ -52,7 +52,6 @@ STAYS_S = 10
 class Outcome:
     """The result of one history."""
 
-    # The random seed of the history.
     seed: int
     # The number of members at the start.
     members: int
@@ -81,8 +80,6 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     history.happen()
     network = history.network
     groups = history.groups()
-    # Check the invariant each second. Stop when it has held for STAYS_S, or is still violated after
-    # the time limit.
     ended_at = last_violation_at = network.now
     flaw = ""
     while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
@@ -133,7 +130,6 @@ class History:
             conditions=Conditions(parse_latency("lan")),
             network_id=make_entry(seed, -1).peer_id,
         )
-        # The fraction of members that are hidden.
         self._hidden_fraction = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
@@ -151,7 +147,7 @@ class History:
         self.network.run_for(8.0)
 
     def happen(self) -> None:
-        """Let the events happen, then end all cuts and resume all stopped members."""
+        """Let one to seven random events happen, and then mend the network."""
         # An event that is listed twice is drawn twice as often.
         events: list[Callable[[], str]] = [
             *(self._crash, self._crash, self._restart, self._restart, self._restore),
@@ -170,8 +166,7 @@ class History:
 
         self._note_entries()
         network = self.network
-        # Start from the existing links. Add an edge wherever a member knows an address at which
-        # another running member can be dialled.
+        # Members that have a link belong together too, even if both are hidden.
         graph = links_between(self.network.up())
         for peer in network.up():
             entries = self._learnt[peer.number].values()
@@ -232,9 +227,9 @@ class History:
         self.network.run_for(self._log_uniform(20.0, 120.0))
         self._note_entries()
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
+        # The clocks jump in three steps, so that the members run in between.
         for _ in range(3):
             self.network.skip(outage_s / 3)
-            # The jump of the clocks has three steps, so that the members run in between.
             self.network.run_for(10.0)
         return f"{cut} for {outage_s / 86400:.1f} days"
 
@@ -346,7 +341,6 @@ class History:
         limit = len(candidates) - spare
         if limit < 1:
             return []
-        # `count` is usually small. Draw either that many members, or all but about that many.
         count = int(self._log_uniform(1, limit + 1))
         return sorted(self._rng.sample(candidates, self._rng.choice([count, limit + 1 - count])))
 

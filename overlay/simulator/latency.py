@@ -28,7 +28,7 @@ Draw = Callable[[Random], float]
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """`latency` draws the one-way latency in seconds; `loss` is the probability of packet loss."""
+    """The quality of all links. `loss` is the probability that a packet is lost."""
 
     latency: Draw
     loss: float = 0.0
@@ -68,9 +68,7 @@ def parse_latency(text: str) -> Draw:
     """Parse the description of a latency distribution, and return a function that draws from it.
 
     The formats are `lan`, `wan`, `constant:S`, `uniform:LOW,HIGH` and `lognormal:MEDIAN,SIGMA`, in
-    seconds.
-
-    Raises ValueError with the valid formats.
+    seconds. Raises ValueError for any other text.
     """
     name, _, numbers = NAMED.get(text, text).partition(":")
     try:

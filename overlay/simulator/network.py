@@ -3,10 +3,6 @@
 This module is the driver of each peer's real `OverlayMachine`. `connections` delivers the messages,
 `dials` opens the links, and the base class `Timeline` is the simulated clock.
 
-As in the real overlay, a newer link between two peers replaces an older one. When a process is
-killed, its kernel resets its links and refuses dials. When a process is stopped, its kernel keeps
-the links open.
-
 All random numbers come from the seed, and nothing depends on the order of a set, so the same seed
 always gives the same events.
 """
@@ -53,7 +49,6 @@ class Stored:
 
     # The other members in the table.
     members: tuple[Member, ...] = ()
-    # Removed from the table, but still dialled at times.
     former: tuple[Absent, ...] = ()
 
     @classmethod
@@ -75,9 +70,8 @@ class SimulatedNetwork(Timeline):
         self.network_id = network_id
         # All peers that were started, by their numbers.
         self.peers: dict[int, SimulatedPeer] = {}
-        # The number of messages that all peers have sent.
+        # The number of messages that all peers have sent, and their total size on the wire.
         self.messages = 0
-        # Their total size on the wire.
         self.bytes = 0
         self._conditions = conditions
         self._rng = random.Random(f"lines {seed}")
@@ -122,7 +116,7 @@ class SimulatedNetwork(Timeline):
         table = Membership(entries[0])
         for entry in entries[1:]:
             table.merge(entry, self.now)
-        rings: Rings | None = None  # only the first peer computes the rings; the others fork them
+        rings: Rings | None = None
         for number, entry in enumerate(entries):
             peer = self._create(number, entry, self.network_id, table.fork(entry.peer_id), rings)
             rings = rings or peer.machine.graph.rings
@@ -143,10 +137,9 @@ class SimulatedNetwork(Timeline):
                 dialler=min(peer.id, other_id), since=self.now, relay=relay
             )
             peer.connections[other_id] = connection
-            # Pretend that the network has run quietly for a while, so that each end has already
-            # dialled the other end successfully, if that is possible. A `target` in LinkUp tells
-            # the machine that it has dialled. On a direct link, it has one if the other end can be
-            # dialled. On a relayed link, only the connection's `dialler` has one.
+            # In a steady state, a peer has reached every neighbour that can be dialled. So tell the
+            # machine that it has dialled such a link itself, by giving LinkUp a `target`. Of a
+            # relayed link, only one end is told so.
             is_dialled = connection.dialler == peer.id if relay else not entry.relays
             target = other_id if is_dialled else ""
             digest = peer.machine.table.digest
@@ -158,7 +151,7 @@ class SimulatedNetwork(Timeline):
             self.perform(peer, [effect for effect in effects if type(effect) is not Dial])
 
     def kill(self, *numbers: int) -> None:
-        """SIGKILL: the kernel resets every link."""
+        """SIGKILL: the kernel resets every link, and refuses dials."""
         killed = [self.peers[number] for number in numbers]
         for peer in killed:
             peer.running = False
@@ -263,9 +256,7 @@ class SimulatedNetwork(Timeline):
         table: Membership | None,
         rings: Rings | None,
     ) -> SimulatedPeer:
-        """Create a simulated process with its machine, and register it by number, id and address.
-        `table` and `rings` are given only for a peer that starts in a steady state.
-        """
+        """Create and register a simulated process. Only `settle` passes `table` and `rings`."""
         machine = OverlayMachine(
             entry,
             network_id=network_id,
@@ -303,8 +294,7 @@ class SimulatedNetwork(Timeline):
         effects = machine.handle(event, self.now)
         wake_at = machine.wake_at()
         assert wake_at > self.now or effects, f"busy loop at {self.now} after {event}"
-        # Timers cannot be cancelled. Set a new timer only if it is earlier than the pending timer;
-        # `_wake` deals with timers that are outdated.
+        # Timers cannot be cancelled, so set a new one only if it is earlier than the pending one.
         if wake_at < peer.wakes_at:
             peer.wakes_at = wake_at
             self.later(max(0.0, wake_at - self.now), self._wake, peer, wake_at)

@@ -1,9 +1,9 @@
 """A simulated network that also measures: detection times, false deaths, and the state of links.
 
 Rules kept here:
-- a reported death is false if the member's process runs normally and the reporting peer can reach
-  it. Each incarnation of a member counts once. Late reports do not count: a stopped peer may learn
-  of a death only after the member has refuted it;
+- a reported death is *false* if the member's process runs normally and the reporting peer can reach
+  it. It is *true* if the member is stopped, excused or out of reach. A death of a process that has
+  ended is neither. Each incarnation of a member counts once;
 - the network has recovered when the running peers form one connected component, and each of them
   has a link to all its neighbours on the hash rings of the running peers. A link counts only if it
   is up at both ends.
@@ -32,14 +32,14 @@ class ObservedNetwork(SimulatedNetwork):
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
-        # For each killed peer: when the survivors learned of its death.
+        # For each victim of the scenario: when each survivor learned of its death.
         self.learned: dict[str, array[float]] = {}
         # Ids of the peers whose reports count in `learned`.
         self.survivors: set[str] = set()
         self.deaths_said: array[float] = array("d")  # times of all other reported deaths
         self.excused: set[str] = set()  # recently interrupted peers, whose deaths are not false
-        self.false_deaths: set[tuple[str, int]] = set()  # (peer, incarnation)
-        # (peer, incarnation), like `false_deaths`.
+        # Both hold pairs (peer, incarnation).
+        self.false_deaths: set[tuple[str, int]] = set()
         self.true_deaths: set[tuple[str, int]] = set()
         # The number of reported events of each kind.
         self.kinds: dict[str, int] = {}
@@ -57,24 +57,20 @@ class ObservedNetwork(SimulatedNetwork):
         if learned is None:
             self.deaths_said.append(self.now)
             self._classify_death(peer, subject)
-        elif peer.id in self.survivors:  # the scenario has killed the subject, and times the news
+        elif peer.id in self.survivors:
             learned.append(self.now)
 
     def _classify_death(self, reporter: SimulatedPeer, subject: str) -> None:
-        """Add a reported death to `true_deaths` or `false_deaths`, if the member's process still
-        exists. The death is true if the member is stopped, excused or out of the reporter's reach.
-        """
         member = self.peer(subject)
         if not member.running:
             return
-        # The fate says which incarnation was declared dead.
         fate = reporter.machine.table.fate(subject)
         current = member.machine.table.me.incarnation
         reported = current if fate is None else fate.incarnation
         death = (subject, reported)
         is_healthy = member.is_up and subject not in self.excused
         is_reachable = not self.is_cut(reporter.id, subject) and reporter.id not in self.cut_ids()
-        # A late report repeats a true death that the member has refuted since.
+        # A stopped peer may learn of a true death only after the member has refuted it.
         is_late_report = reported != current and death in self.true_deaths
         if not (is_healthy and is_reachable):
             self.true_deaths.add(death)

@@ -1,8 +1,4 @@
-"""The state of one simulated daemon, and of its connections.
-
-Rule kept here: actions of a stopped process wait until it is resumed, and then run in order;
-actions of a killed process never run.
-"""
+"""The state of one simulated daemon, and of its connections."""
 
 from __future__ import annotations
 
@@ -17,7 +13,6 @@ from overlay.simulator.clock import Action
 from overlay.wire.entries import Vote
 from overlay.wire.messages import LinkMessage
 
-# Simulated peers do not sign, but their signatures have the same size as in a real network.
 SIGNATURE = bytes(SIGNATURE_BYTES)
 
 
@@ -68,7 +63,6 @@ class Sending(NamedTuple):
 class SimulatedPeer:
     """A running, stopped or killed process."""
 
-    # The simulation's short name for the peer.
     number: int
     id: str
     # Where the peer listens; '' if its entry has no address.
@@ -87,7 +81,7 @@ class SimulatedPeer:
 
     @property
     def is_up(self) -> bool:
-        """Whether the process runs now."""
+        """Whether the process exists (`running`) and is not stopped."""
         return self.running and not self.stopped
 
     def do(self, action: Action, *arguments: Any) -> None:
@@ -98,7 +92,7 @@ class SimulatedPeer:
             action(*arguments)
 
     def resume(self) -> None:
-        """Continue a stopped process, and run the waiting actions."""
+        """Continue a stopped process, and run the waiting actions in order."""
         self.stopped = False
         backlog = self._backlog
         self._backlog = []

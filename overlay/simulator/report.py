@@ -36,7 +36,6 @@ class Settings:
 
     # The number of peers at the start.
     peers: int
-    # For all random numbers.
     seed: int
     # A key of SCENARIOS.
     scenario: str
@@ -145,10 +144,7 @@ LABELS = {
 def _rates(
     network: ObservedNetwork, messages: int, size: int, duration_s: float, peers: int
 ) -> dict[str, float]:
-    """Compute the messages and bytes per peer and second over the last `duration_s` seconds.
-
-    `messages` and `size` are the values of the network's counters at the start of that time.
-    """
+    """Compute the messages and bytes per peer and second over the last `duration_s` seconds."""
     peer_seconds = max(duration_s, 1e-9) * max(1, peers)
     return {
         "messages": round((network.messages - messages) / peer_seconds, 3),

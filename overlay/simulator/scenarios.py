@@ -3,7 +3,7 @@
 A scenario gets a network in its steady state, and returns measurements in simulated seconds, counts
 and rates. In a *whole network*, all running peers are connected and have the links to all their
 neighbours. Every scenario measures how long it takes to become whole after the last failure
-(`healed_s`), and counts healthy members that were declared dead.
+(`healed_s`).
 
 The measurements `known_first_s`, `known_median_s` and `known_last_s` say how soon the news of a
 scenario spread, such as a death or a new member. They are None if they do not apply.
@@ -73,14 +73,11 @@ class ScenarioContext:
         """Run the simulation until the network is whole and `also()` is true, or until the time
         limit.
 
-        Adds to `measurements` how long after the time `since` each stage of the recovery was
-        reached.
+        Adds to `measurements` how long after the time `since` the survivors were connected, had all
+        their links, and were whole. A stage that is not reached in time is None.
         """
         network = self.network
-        # The links that each survivor should have once the network has recovered.
         wanted = network.neighbours_of_all(self.survivors())
-        # The stages: the survivors form one connected graph; each survivor has all its links; and
-        # both hold at once. A stage that is not reached in time stays None.
         measured: Measurements = {"one_component_s": None, "full_degree_s": None, "healed_s": None}
         while network.now - since < self.options.limit_s:
             is_connected, has_all_links = network.is_whole(wanted)
@@ -117,7 +114,6 @@ def relays(context: ScenarioContext) -> Measurements:
 def _kill(context: ScenarioContext, victims: list[int]) -> Measurements:
     """Let the victims fail at once, and measure how soon the survivors detect it and recover."""
     network = context.network
-    # For each victim, the network will note the time at which each survivor learns of its death.
     network.learned = {network.peers[number].id: array("d") for number in victims}
     began = network.now
     match context.options.how:
@@ -146,8 +142,9 @@ def _detection_times(
     """Summarize how many seconds after `began` the survivors learned of the failures.
 
     `learned` has one array for each victim, with the time at which each survivor learned of its
-    death. The times of the first and of the median survivor are medians over all victims. The time
-    of the last survivor is the maximum, or None if some survivor has not learned of some death.
+    death. So each victim has a first, a median and a last time. The result has the median of the
+    first times, the median of the median times, and the maximum of the last times. That maximum is
+    None if some survivor has not learned of some death.
     """
     spreads = [spread(times, began) for times in learned]
     firsts = sorted(s["first"] for s in spreads if s["first"] is not None)
@@ -177,7 +174,6 @@ def churn(context: ScenarioContext) -> Measurements:
     # For each new peer, the seconds until all others knew it.
     waits: list[float] = []
     while (elapsed := network.now - began) < options.duration_s:
-        # Start the new peers that are due. Each joins through one random running peer.
         while next_join <= elapsed:
             through = rng.choice(network.up())
             entry = context.make_entry(number)
@@ -186,7 +182,6 @@ def churn(context: ScenarioContext) -> Measurements:
             joined.append(peer.id)
             number += 1
             next_join += _draw_wait_s(rng, options.joins)
-        # Remove the peers that are due: half say goodbye, and half crash. Two always remain.
         while next_leave <= elapsed and len(network.up()) > 2:
             leaver = rng.choice(network.up())
             pending.pop(leaver.id, None)
@@ -197,7 +192,6 @@ def churn(context: ScenarioContext) -> Measurements:
             next_leave += _draw_wait_s(rng, options.leaves)
         network.run_for(CHECK_EVERY_S)
         waits += _remove_known(network, pending)
-    # The joins and departures are over. Measure the recovery.
     ended = network.now
     context.wait_until_whole(ended, also=lambda: _tables_agree(network))
     waits += _remove_known(network, pending)
@@ -226,7 +220,6 @@ def partition(context: ScenarioContext) -> Measurements:
     numbers = sorted(network.peers)
     context.rng.shuffle(numbers)
     began = network.now
-    # Deal the shuffled peers into groups that cannot reach each other.
     network.partition(*(sorted(numbers[g :: options.groups]) for g in range(options.groups)))
     network.run_for(options.duration_s)
     # Each group declares the other groups' members dead. `deaths_said` has the times of that.
@@ -263,10 +256,8 @@ def _interrupt_repeatedly(
     network = context.network
     options = context.options
     rng = context.rng
-    # Each affected peer goes through a cycle of timers: `start_interruption` schedules
-    # `end_interruption`, which schedules the next start. A peer is *excused* during an
-    # interruption, and for AFTERMATH_S after it: if others declare it dead then, that is not
-    # counted as a false death.
+    # A peer is *excused* during an interruption, and for AFTERMATH_S after it: if others declare it
+    # dead then, that is not counted as a false death.
     ends = network.now + options.duration_s
     # For each peer, how often an interruption has begun or ended.
     changes: Counter[int] = Counter()
@@ -293,7 +284,6 @@ def _interrupt_repeatedly(
     for number in affected:
         network.later(rng.expovariate(1 / options.up_s), start_interruption, number)
     network.run_for(options.duration_s)
-    # End the interruptions that still last, and measure the recovery.
     for number in affected:
         restore(number)
     context.wait_until_whole(network.now, also=lambda: _tables_agree(network))
