@@ -107,10 +107,10 @@ class Connector:
         send, receive = trio.open_memory_channel[JoinFailed | str](1)
         self._joins.setdefault(address, []).append(send)
         self._links.step(Join((address,)))
-        answer = await receive.receive()
-        if isinstance(answer, JoinFailed):
-            raise answer
-        return answer
+        result = await receive.receive()
+        if isinstance(result, JoinFailed):
+            raise result
+        return result
 
     async def dial(self, dial: Dial) -> None:
         """Try the addresses in order, and run the first link that opens until it ends.
@@ -157,7 +157,7 @@ class Connector:
         # Crossed dials are no failure for the user, because the other peer's dial makes the link.
         self._keep_failure(dial.target, [] if crossed else errors)
         self._links.step(DialFailed(dial.target, outcome, reason, crossed))
-        self._answer_join(dial.target, JoinFailed(outcome, reason))
+        self._finish_join(dial.target, JoinFailed(outcome, reason))
 
     def _keep_failure(self, target: str, errors: list[Exception]) -> None:
         """Remember the errors of a dial. Silence comes last, because it tells the least."""
@@ -205,12 +205,12 @@ class Connector:
                 except Declined as error:
                     if error.answer.kind == "duplicate" and verified_id in self._links.by_peer:
                         # The link that the join has asked for exists already.
-                        self._answer_join(dial.target, verified_id)
+                        self._finish_join(dial.target, verified_id)
                     raise
                 scope.deadline = float("inf")  # the timeout limits the handshake, not the link
                 peer = welcome.record.peer_id
                 self._check_penalty(peer)  # again, because the target may be only an address
-                self._answer_join(dial.target, peer)
+                self._finish_join(dial.target, peer)
                 self.failures.pop(dial.target, None)
                 await self._links.run(
                     socket, link_id, welcome, way_of(address), target=dial.target, address=address
@@ -272,25 +272,25 @@ class Connector:
                 self._hung_up.add(target)
             raise
 
-    def _error_for(self, answer: Refuse, target: str, verified_id: str) -> Exception:
+    def _error_for(self, refuse: Refuse, target: str, verified_id: str) -> Exception:
         """Return the error to raise for a refusal. Tell the owner of a conflict of versions."""
-        if answer.kind == "version" and (spoken := read_versions(answer.reason)):
+        if refuse.kind == "version" and (spoken := read_versions(refuse.reason)):
             address = "" if is_id(target) else target
             self._links.speaks_otherwise(verified_id or target, address, *spoken)
         # This peer itself, or a peer of another network, answers at the member's address. So the
         # member has not declined, and its other addresses are still worth a try.
-        if answer.kind in ("self", "network") and is_id(target):
-            return HandshakeFailed(answer.reason)
-        return Declined(answer)
+        if refuse.kind in ("self", "network") and is_id(target):
+            return HandshakeFailed(refuse.reason)
+        return Declined(refuse)
 
-    def _handle_refusal(self, answer: Refuse, target: str) -> None:
+    def _handle_refusal(self, refuse: Refuse, target: str) -> None:
         """Use what a refusal carries: the other peer's candidacy for founding a network, or proof
         that this peer was revoked.
         """
         links = self._links
-        if answer.candidacy is not None:
-            links.step(MetHomeless(answer.candidacy, target))
-        revocation = answer.revocation
+        if refuse.candidacy is not None:
+            links.step(MetHomeless(refuse.candidacy, target))
+        revocation = refuse.revocation
         if revocation is not None and revocation.peer_id == links.machine.table.my_id:
             # `believed` checks the signature, and drops a revocation that is known or has ended.
             with suppress(Forged):
@@ -298,9 +298,9 @@ class Connector:
                 if isinstance(verified, Revoked) and verified.revocations:
                     links.revoke(revocation)
 
-    def _answer_join(self, target: str, answer: JoinFailed | str) -> None:
+    def _finish_join(self, target: str, result: JoinFailed | str) -> None:
         for waiter in self._joins.pop(target, []):
-            waiter.send_nowait(answer)
+            waiter.send_nowait(result)
 
 
 def _is_silence(error: Exception) -> bool:

@@ -88,14 +88,18 @@ class Forwarder:
         try:
             with trio.move_on_after(TRANSFER_S):
                 handshake_done()
-                async with await self._reach(addresses) as issuer:
+                async with await self._reach(addresses) as issuer_stream:
                     # This is the TCP connection below. `Forwarded` is still sent with TLS.
-                    holder = await leave_tls(socket)
+                    caller_stream = await leave_tls(socket)
                     await socket.send(ENROL.encode(Forwarded()))
                     async with trio.open_nursery() as nursery:
                         both = nursery.cancel_scope
-                        nursery.start_soon(_copy, holder, issuer, MAX_REQUEST_BYTES, both)
-                        nursery.start_soon(_copy, issuer, holder, MAX_ANSWER_BYTES, both)
+                        nursery.start_soon(
+                            _copy, caller_stream, issuer_stream, MAX_REQUEST_BYTES, both
+                        )
+                        nursery.start_soon(
+                            _copy, issuer_stream, caller_stream, MAX_ANSWER_BYTES, both
+                        )
         finally:
             # Subtraction also removes an address without callers.
             self._callers -= Counter([caller])

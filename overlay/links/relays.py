@@ -297,7 +297,7 @@ class Relay:
         self.passed_bytes = 0  # the bytes relayed between other members so far
         self._buffer = memoryview(bytearray(COPY_BYTES))
         # The two ends of the queue of rings for this peer, each with the id of its relay.
-        self._rings, self._to_answer = trio.open_memory_channel[tuple[str, Ring]](MAX_RINGS)
+        self._send_ring, self._receive_ring = trio.open_memory_channel[tuple[str, Ring]](MAX_RINGS)
 
     @property
     def connections(self) -> int:
@@ -310,7 +310,7 @@ class Relay:
             log.debug("a call through %s is ignored: too many", short(relay))
             return
         with suppress(trio.WouldBlock):
-            self._rings.send_nowait((relay, ring))
+            self._send_ring.send_nowait((relay, ring))
             self._answering += 1
 
     async def answer_calls(self, accept: Callable[[trio.abc.Stream, Way], Awaitable[None]]) -> None:
@@ -338,7 +338,7 @@ class Relay:
                 await trio.aclose_forcefully(stream)
 
         async with trio.open_nursery() as nursery:
-            async for relay, ring in self._to_answer:
+            async for relay, ring in self._receive_ring:
                 nursery.start_soon(answer, relay, ring)
 
     async def serve(
@@ -401,8 +401,8 @@ class Relay:
         """Ring the target of a call. Then join the two connections until one of them ends or, for
         hole punching, only tell each peer the other's address.
         """
-        if refused := self._refusal(call.target, caller):
-            await socket.send(RELAY.encode(Busy(refused)))
+        if reason := self._refusal(call.target, caller):
+            await socket.send(RELAY.encode(Busy(reason)))
             return
         self._callers[caller] += 1
         waiting = _Waiting(call.target)
