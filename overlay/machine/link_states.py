@@ -175,21 +175,21 @@ class Links:
 
     def differs(self, link: LinkState, their_digest: int, own_digest: int, now: float) -> bool:
         """Whether the other peer's table needs a repair; called with each heartbeat's digest."""
-        period = self._profile.heartbeat_s
+        heartbeat_s = self._profile.heartbeat_s
         if their_digest == own_digest:
             link.differs_since = math.inf
             return False
         link.differs_since = min(link.differs_since, now)
         # An accused neighbour sends an extra heartbeat. It comes too soon after the last one to
         # show that the tables have stopped changing.
-        if now - link.compared_at < period / 2:
+        if now - link.compared_at < heartbeat_s / 2:
             return False
         unchanged = link.compared == (own_digest, their_digest)
         link.compared = (own_digest, their_digest)
         link.compared_at = now
         # Ask for a repair, and start to observe anew, so that the next heartbeat does not ask
         # again.
-        if unchanged or now - link.differs_since > DIFFERENT_BEATS * period:
+        if unchanged or now - link.differs_since > DIFFERENT_BEATS * heartbeat_s:
             link.compared = None
             link.differs_since = math.inf
             return True
@@ -207,20 +207,20 @@ class Links:
         """
         has_all_wanted = wanted <= self._links.keys()
         wait_s = self._profile.settled_s if has_all_wanted else self._profile.drain_s
-        longest_s = GUEST_BEATS * self._profile.heartbeat_s
+        longest_stay_s = GUEST_BEATS * self._profile.heartbeat_s
         drained = []
         self.drain_at = math.inf
         for peer, link in self._links.items():
             # Keep a guest while its table differs, because it may still be learning the members.
             tables_differ = link.differs_since < math.inf
-            is_being_repaired = tables_differ and now - link.up_since < longest_s
+            is_being_repaired = tables_differ and now - link.up_since < longest_stay_s
             if peer in wanted or is_being_repaired:
                 link.unwanted_since = math.inf
                 continue
             link.unwanted_since = min(link.unwanted_since, now)
             close_at = link.unwanted_since + wait_s
             if not (has_all_wanted and link.dialled):
-                close_at = max(close_at, link.up_since + longest_s)
+                close_at = max(close_at, link.up_since + longest_stay_s)
             if now >= close_at:
                 drained.append(peer)
             else:
@@ -235,11 +235,11 @@ def _timeout_at(link: LinkState, profile: Profile, patience: int) -> float:
     """Return when a link times out: after the adaptive timeout from its last message, or earlier if
     others suspect the neighbour (`suspected_at`). `patience` multiplies both timeouts.
     """
-    longest_s = link.pulse.longest_silence_s(
+    timeout_s = link.pulse.longest_silence_s(
         shortest_s=profile.silence_shortest_s, longest_s=profile.silence_longest_s
     )
     return min(
-        link.pulse.last_heard_s + longest_s * patience,
+        link.pulse.last_heard_s + timeout_s * patience,
         link.suspected_at + profile.probe_s * patience,
     )
 

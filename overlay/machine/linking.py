@@ -65,7 +65,7 @@ class Linking:
         self._dialler = dialler
         self._founding = founding
         self._reach = reach
-        self._tables = tables
+        self._anti_entropy = tables
         self._profile = profile
         self._effects = effects
         self._reconciled: frozenset[str] | None = None  # the neighbours at the last `reconcile`
@@ -243,7 +243,7 @@ class Linking:
 
     def ask_for_table(self, peer: str, now: float) -> None:
         """Ask a neighbour to compare member tables, if another request is allowed by now."""
-        if (request := self._tables.ask(now)) is not None:
+        if (request := self._anti_entropy.ask(now)) is not None:
             self.send(peer, request)
 
     def send(self, peer: str, *messages: LinkMessage) -> None:

@@ -102,7 +102,7 @@ class OverlayMachine:
         self._detector = Detector(
             self._known, profile, now, signer=signer, is_linked=lambda peer: peer in self._links
         )
-        self._tables = AntiEntropy(self._known, profile)
+        self._anti_entropy = AntiEntropy(self._known, profile)
         self._founding = Founding(me.peer_id, profile.founding_s)
         self._links = Links(profile, self._detector.health)
         self._dialler = Dialler(self.table, profile, rng, now, links=self._links)
@@ -123,7 +123,7 @@ class OverlayMachine:
             dialler=self._dialler,
             founding=self._founding,
             reach=self.reach,
-            tables=self._tables,
+            tables=self._anti_entropy,
             profile=profile,
             effects=self._effects,
         )
@@ -318,8 +318,8 @@ class OverlayMachine:
             case News():
                 self._on_news(peer, message, now)
             case SyncRequest():
-                self._tables.find_expired(message, now)
-                self._linking.send(peer, *self._tables.answer(message))
+                self._anti_entropy.find_expired(message, now)
+                self._linking.send(peer, *self._anti_entropy.answer(message))
             case SyncPage():
                 self._on_page(peer, message, now)
             case Revoked():
@@ -331,11 +331,11 @@ class OverlayMachine:
     def _on_page(self, peer: str, page: SyncPage, now: float) -> None:
         """Merge a message with a part of a neighbour's member table."""
         disputes = self._detector.disputes
-        live = self._tables.learn(page, peer, now)
+        live = self._anti_entropy.learn(page, peer, now)
         # A member that is live in the neighbour's table and dead in this peer's is in dispute.
         for entry in live:
             disputes.live_elsewhere(entry, now)
-        self._linking.send(peer, *self._tables.corrections(live))
+        self._linking.send(peer, *self._anti_entropy.corrections(live))
         self._on_fates(peer, page.fates, now)
         # Dial the members whose dispute has lasted too long, to see whether they are alive.
         self._linking.look_for(disputes.take_looks())

@@ -287,16 +287,16 @@ class Reach:
         tested at its current addresses.
         """
         watched = self._graph.watched
-        endpoints = {}
+        places = {}
         for peer in watched:
             link = self._links.get(peer)
             entry = self._table.get(peer)
             if link is not None and entry is not None:
-                endpoints[peer] = (link.instance, entry.own_addresses)
+                places[peer] = (link.instance, entry.own_addresses)
         timeout_s = self._profile.dial_timeout_s
-        peers = self.others.to_dial_back(endpoints)
+        peers = self.others.to_dial_back(places)
         self.others.forget([*watched, *self._links])
-        return [DialBack(peer, endpoints[peer][1], timeout_s) for peer in peers]
+        return [DialBack(peer, places[peer][1], timeout_s) for peer in peers]
 
     def _upgrade_dials(self, now: float) -> list[Dial]:
         """Dials that try to replace relayed links by direct ones, at growing intervals."""

@@ -64,9 +64,9 @@ class Reachability:
         # By member: where a dial has succeeded.
         self._reached: dict[str, Place] = {}
         # By member: where a dial was tried, with or without success.
-        self._probed: dict[str, Place] = {}
+        self._tried: dict[str, Place] = {}
         # By member: its incarnation at the first failed dial since its last link.
-        self._missed: dict[str, int] = {}
+        self._incarnation_at_failure: dict[str, int] = {}
         self._absent: dict[str, _Absence] = {}  # by observed member without a link
         self._refusing: set[str] = set()  # members whose ports refused the last dial
 
@@ -76,25 +76,25 @@ class Reachability:
         """Note that a link is up. `dialled` is true if this peer has dialled it directly."""
         self._refusing.discard(peer)
         self._absent.pop(peer, None)
-        self._missed.pop(peer, None)
+        self._incarnation_at_failure.pop(peer, None)
         place = instance, addresses
         if dialled:
-            self._reached[peer] = self._probed[peer] = place
+            self._reached[peer] = self._tried[peer] = place
             return
         # The member has dialled, or the link is relayed. So dial the member back again. An earlier
         # success stays valid only for the same process at the same addresses.
-        self._probed.pop(peer, None)
+        self._tried.pop(peer, None)
         if self._reached.get(peer) != place:
             self._reached.pop(peer, None)
 
     def reached(self, peer: str) -> None:
         """Note that dialling the member back has succeeded."""
-        if peer in self._probed:
-            self._reached[peer] = self._probed[peer]
+        if peer in self._tried:
+            self._reached[peer] = self._tried[peer]
 
     def missed(self, peer: str, incarnation: int) -> None:
         """Note a failed dial. A higher `incarnation` than at the first failure is a refutation."""
-        if self._missed.setdefault(peer, incarnation) < incarnation:
+        if self._incarnation_at_failure.setdefault(peer, incarnation) < incarnation:
             self._reached.pop(peer, None)
 
     def is_refusing(self, peer: str) -> bool:
@@ -124,10 +124,10 @@ class Reachability:
         """Return the members in `linked` that were not yet dialled at their current place, and mark
         them as dialled.
         """
-        unknown = [peer for peer, place in linked.items() if self._probed.get(peer) != place]
-        for peer in unknown:
-            self._probed[peer] = linked[peer]
-        return unknown
+        untried = [peer for peer, place in linked.items() if self._tried.get(peer) != place]
+        for peer in untried:
+            self._tried[peer] = linked[peer]
+        return untried
 
     def absent(self, missing: Mapping[str, int], now: float) -> list[str]:
         """Return the members to accuse now. `missing` has the incarnation of each observed member
@@ -157,8 +157,8 @@ class Reachability:
 
     def forget(self, kept: Iterable[str]) -> None:
         """Forget the results of dials for all members except those in `kept`."""
-        wanted = set(kept)
-        self._refusing &= wanted
-        for by_member in (self._reached, self._probed, self._missed):
-            for peer in by_member.keys() - wanted:
+        kept_peers = set(kept)
+        self._refusing &= kept_peers
+        for by_member in (self._reached, self._tried, self._incarnation_at_failure):
+            for peer in by_member.keys() - kept_peers:
                 by_member.pop(peer)
