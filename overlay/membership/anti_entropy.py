@@ -56,7 +56,7 @@ class AntiEntropy:
         # An empty bucket has the digest 0, so a peer with mostly empty buckets is new.
         is_newcomer = request.digests.count(0) > BUCKETS // 2
         buckets = range(BUCKETS) if is_newcomer else table.differing(request.digests)
-        return [*_revocations(table, buckets), *_rows(table, buckets, with_gone=is_newcomer)]
+        return [*_revocations(table, buckets), *_rows(table, buckets, with_absent=is_newcomer)]
 
     def find_expired(self, request: SyncRequest, now: float) -> None:
         """Declare members with expired certificates dead, in a few of the buckets that differ.
@@ -121,7 +121,7 @@ def _revocations(table: Membership, buckets: Iterable[int]) -> list[Revoked]:
     return revocation_pages(r for r in table.revocations.all() if bucket_of(r.peer_id) in wanted)
 
 
-def _rows(table: Membership, buckets: Iterable[int], *, with_gone: bool) -> list[SyncPage]:
+def _rows(table: Membership, buckets: Iterable[int], *, with_absent: bool) -> list[SyncPage]:
     """Build the pages for these buckets. The entries of absent members are optional."""
     entries = []  # of live members
     fates = []  # fates that are not paired with an entry
@@ -134,11 +134,11 @@ def _rows(table: Membership, buckets: Iterable[int], *, with_gone: bool) -> list
             continue
         # The two states differ if a member has left and its goodbye is lost: `testimony` then says
         # "dead". Leave out that entry, or a new peer would store the member as dead.
-        if with_gone and not member.is_live and fate.state is member.state:
+        if with_absent and not member.is_live and fate.state is member.state:
             rows.append((member.entry, fate))
         else:
             fates.append(fate)
     # The dead members come last, because an accusation counts only if the receiver already knows
     # its author.
-    living = [SyncPage(page.records, page.fates) for page in pages(entries, fates)]
-    return living + whole_pages(rows)
+    live_pages = [SyncPage(page.records, page.fates) for page in pages(entries, fates)]
+    return live_pages + whole_pages(rows)

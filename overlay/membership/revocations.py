@@ -61,10 +61,10 @@ class Revocations:
 
     def successor(self, peer: str) -> str:
         """A member's id after all changes of its key; '' if it was expelled."""
-        passed = set()
+        visited = set()
         while peer and (revocation := self.get(peer)) is not None:
-            passed.add(peer)
-            peer = "" if revocation.successor in passed else revocation.successor
+            visited.add(peer)
+            peer = "" if revocation.successor in visited else revocation.successor
         return peer
 
     def held(self, revocation: Revocation) -> Revocation | None:
@@ -130,10 +130,10 @@ class Revocations:
     def _against_issuer(self, issuer: str) -> Revocation | None:
         """The revocation that makes an issuer's certificates invalid, or None. If the issuer only
         changed its key, its successor is checked instead."""
-        followed: set[str] = set()
+        visited: set[str] = set()
         while (revocation := self.get(issuer)) is not None and revocation.successor:
-            if issuer in followed:
+            if issuer in visited:
                 break
-            followed.add(issuer)
+            visited.add(issuer)
             issuer = revocation.successor
         return revocation

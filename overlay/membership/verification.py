@@ -46,12 +46,12 @@ def believed(
             known = _Known(table, entries)
             # `is_news` knows only the table, so it cannot judge an accusation against a member
             # whose entry arrives with this message. Such an accusation is kept.
-            news = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
+            accusations = [a for a in message.accusations if known.is_new(a.subject) or is_news(a)]
             return msgspec.structs.replace(
                 message,
                 records=entries,
                 fates=_fates(message.fates, signer, known),
-                accusations=_accusations(news, signer, known),
+                accusations=_accusations(accusations, signer, known),
             )
         case SyncPage():
             entries = _entries(message.records, signer, table)
@@ -166,10 +166,10 @@ def _is_vote_valid(subject: str, vote: Vote, signer: Signer, known: _Known) -> b
 def _revocations(
     revocations: tuple[Revocation, ...], signer: Signer, table: Membership
 ) -> tuple[Revocation, ...]:
-    news = tuple(filter(table.revocations.is_news, revocations))
-    for revocation in news:
+    new_revocations = tuple(filter(table.revocations.is_news, revocations))
+    for revocation in new_revocations:
         if not signer.may_revoke(revocation):
             raise Forged(
                 f"the author of a revocation of {short(revocation.peer_id)} may not do that"
             )
-    return tuple(revocation for revocation in news if not signer.is_over(revocation))
+    return tuple(revocation for revocation in new_revocations if not signer.is_over(revocation))
