@@ -155,18 +155,18 @@ class Dials:
             # relay, and of the two peers with each other.
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
             took_s = self._delay_s(3 * HANDSHAKE_TRIPS + 3)
-            back_s = self._delay_s(2)
-            network.later(took_s, self._on_hello, peer, other, dial, back_s, relay.id)
+            return_s = self._delay_s(2)
+            network.later(took_s, self._on_hello, peer, other, dial, return_s, relay.id)
 
     def _on_hello(
-        self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, back_s: float, relay: str
+        self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, return_s: float, relay: str
     ) -> None:
         """The hello of `peer` arrives at `other`. `relay` is an id, or '' for a direct link."""
         network = self._network
         if not peer.running:
             return
         if not other.running:
-            self._fail(peer, dial, back_s, "refused")
+            self._fail(peer, dial, return_s, "refused")
             return
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
@@ -186,14 +186,14 @@ class Dials:
             network.handle(other, Arrived(peer.id))
         refuse = refusal(hello, accepting, is_adopting=False, now=network.now)
         if refuse is not None:
-            self._decline(peer, other, dial, hello, refuse, back_s)
+            self._decline(peer, other, dial, hello, refuse, return_s)
             return
         if not accepting.network_id:
             accepting.adopt_network(hello.network)
         connection = Connection(peer.id, network.now, relay)
         welcome = make_welcome(accepting, other.instance)
         network.open_link(other, peer, connection, link_up(hello, "", connection.way))
-        network.later(back_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
+        network.later(return_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
 
     def _decline(
         self,
@@ -202,7 +202,7 @@ class Dials:
         dial: Dial,
         hello: Hello,
         refuse: Refuse,
-        back_s: float,
+        return_s: float,
     ) -> None:
         """Let `other` refuse the link. If neither peer has a network yet, they tell each other the
         lowest id that they know, to agree on a founder.
@@ -212,10 +212,10 @@ class Dials:
             network.handle(other, MetHomeless(hello.candidacy, ""))
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
-            network.later(back_s, peer.do, network.handle, peer, met)
+            network.later(return_s, peer.do, network.handle, peer, met)
         crossed = refuse.kind == "duplicate"
         failed = DialFailed(dial.target, "declined", refuse.reason, crossed)
-        network.later(back_s, peer.do, network.handle, peer, failed)
+        network.later(return_s, peer.do, network.handle, peer, failed)
 
     def _on_welcome(
         self,

@@ -134,10 +134,10 @@ class History:
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
         self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
-        self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
+        self._seed_addresses: dict[int, tuple[str, ...]] = {}  # from each member's ticket
         # Whether members keep their tickets' addresses as seeds, which they dial again later.
         # Otherwise they dial such an address only once, to join.
-        self._has_seeds = rng.random() < 0.5
+        self._keeps_seed_addresses = rng.random() < 0.5
         # For each member, the newest entry that it has seen of every other member.
         self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
@@ -171,7 +171,7 @@ class History:
         for peer in network.up():
             entries = self._learnt[peer.number].values()
             addresses = [address for entry in entries for address in entry.own_addresses]
-            for address in (*addresses, *self._seeds[peer.number]):
+            for address in (*addresses, *self._seed_addresses[peer.number]):
                 other = network.listener(address)
                 if other is not None and other.is_up and other.id not in network.hidden:
                     graph.add_edge(peer.id, other.id)
@@ -281,9 +281,9 @@ class History:
                 entry = replace(entry, addresses=(NOWHERE,))
         self._entries[number] = entry
         ticket = () if is_first else (self._rng.choice(dialable),)
-        self._seeds[number] = ticket if self._has_seeds else ()
-        peer = network.start(number, entry, self._seeds[number])
-        if ticket and not self._has_seeds:
+        self._seed_addresses[number] = ticket if self._keeps_seed_addresses else ()
+        peer = network.start(number, entry, self._seed_addresses[number])
+        if ticket and not self._keeps_seed_addresses:
             network.perform(peer, [Dial(ticket[0], ticket, network.profile.dial_timeout_s)])
         return number
 
@@ -303,7 +303,7 @@ class History:
             if self._rng.random() < 0.3:
                 entry = self._move(number)
         entry = replace(entry, incarnation=incarnation + 1)
-        self.network.start(number, entry, self._seeds[number], stored=stored)
+        self.network.start(number, entry, self._seed_addresses[number], stored=stored)
 
     def _move(self, number: int) -> MemberEntry:
         """Give a member a new address, or swap it with that of a member that does not run."""

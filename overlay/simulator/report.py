@@ -60,14 +60,14 @@ def simulate(settings: Settings) -> dict[str, Any]:
     entries = [make_entry(settings.seed, number) for number in range(settings.peers)]
     network.settle(_hide(entries, settings, network.hidden))
     network.run_for(PROFILES[settings.profile].heartbeat_s)  # until every link is up
-    messages = network.messages
-    size = network.bytes
+    messages_before = network.messages
+    bytes_before = network.bytes
     network.run_for(QUIET_S)
-    steady = _rates(network, messages, size, QUIET_S, settings.peers)
+    steady = _rates(network, messages_before, bytes_before, QUIET_S, settings.peers)
     before = analyse(network.links())
     network.kinds.clear()
-    messages = network.messages
-    size = network.bytes
+    messages_before = network.messages
+    bytes_before = network.bytes
     began = network.now
 
     context = ScenarioContext(
@@ -78,7 +78,7 @@ def simulate(settings: Settings) -> dict[str, Any]:
     )
     measurements = SCENARIOS[settings.scenario](context)
     took = network.now - began
-    during = _rates(network, messages, size, took, len(network.up()))
+    during = _rates(network, messages_before, bytes_before, took, len(network.up()))
     network.run_for(AFTERMATH_S)
     after = analyse(network.links(context.survivors()))
     return {
@@ -142,13 +142,13 @@ LABELS = {
 
 
 def _rates(
-    network: ObservedNetwork, messages: int, size: int, duration_s: float, peers: int
+    network: ObservedNetwork, messages_before: int, bytes_before: int, duration_s: float, peers: int
 ) -> dict[str, float]:
     """Compute the messages and bytes per peer and second over the last `duration_s` seconds."""
     peer_seconds = max(duration_s, 1e-9) * max(1, peers)
     return {
-        "messages": round((network.messages - messages) / peer_seconds, 3),
-        "bytes": round((network.bytes - size) / peer_seconds, 1),
+        "messages": round((network.messages - messages_before) / peer_seconds, 3),
+        "bytes": round((network.bytes - bytes_before) / peer_seconds, 1),
     }
 
 

@@ -258,12 +258,12 @@ def _interrupt_repeatedly(
     rng = context.rng
     # A peer is *excused* during an interruption, and for AFTERMATH_S after it: if others declare it
     # dead then, that is not counted as a false death.
-    ends = network.now + options.duration_s
+    ends_at = network.now + options.duration_s
     # For each peer, how often an interruption has begun or ended.
     changes: Counter[int] = Counter()
 
     def start_interruption(number: int) -> None:
-        if network.now < ends:
+        if network.now < ends_at:
             network.excused.add(network.peers[number].id)
             interrupt(number)
             changes[number] += 1
