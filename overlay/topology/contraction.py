@@ -36,11 +36,11 @@ def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
     for iteration in range(ITERATIONS):
         for rows in rounds:
             values = _mixed(rows, values)
-        values, size = _scaled(_centred(values))
-        if size < EXACT:
+        values, norm = _scaled(_centred(values))
+        if norm < EXACT:
             return 1.0
         if 2 * iteration >= ITERATIONS:
-            sum_of_logs += math.log(size)
+            sum_of_logs += math.log(norm)
     # The geometric mean of the measured factors, converted from one period to one round.
     return 1.0 - math.exp(sum_of_logs / (ITERATIONS - ITERATIONS // 2) / len(rounds))
 
@@ -59,5 +59,5 @@ def _centred(values: list[float]) -> list[float]:
 
 def _scaled(values: list[float]) -> tuple[list[float], float]:
     """Return the values scaled to norm 1, and their norm before the scaling."""
-    size = math.sqrt(sum([value * value for value in values]))
-    return [value / size for value in values] if size else values, size
+    norm = math.sqrt(sum([value * value for value in values]))
+    return [value / norm for value in values] if norm else values, norm

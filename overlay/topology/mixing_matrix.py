@@ -252,16 +252,16 @@ def _entries(graph: nx.Graph, rule: Rule) -> Iterator[tuple[int, int, float]]:
 
 
 def _row(
-    graph: nx.Graph, rule: Rule, node: Peer, own_degree: int, degrees: Mapping[Peer, int]
+    graph: nx.Graph, rule: Rule, node: Peer, own_degree: int, sender_degrees: Mapping[Peer, int]
 ) -> dict[Peer, float]:
     """Return the weight that `node` gives to each of its senders."""
     match rule:
         case "metropolis":
-            return metropolis_row(own_degree, degrees)
+            return metropolis_row(own_degree, sender_degrees)
         case "uniform":
-            return uniform_row(own_degree, degrees)
+            return uniform_row(own_degree, sender_degrees)
         case "explicit":
-            return {sender: _weight(graph, sender, node) for sender in degrees}
+            return {sender: _weight(graph, sender, node) for sender in sender_degrees}
     raise ValueError(f"unknown mixing rule {rule!r}; known: metropolis, uniform, explicit")
 
 

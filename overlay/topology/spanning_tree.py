@@ -22,19 +22,19 @@ def spanning_tree(n: int, neighbours: Callable[[int], Iterable[int]]) -> Schedul
     `neighbours(i)` gives the neighbours of position i in the graph.
     """
     parents = _parents(n, neighbours)
-    free = [0] * n  # for each position, the first round in which it is free
+    free_from = [0] * n  # for each position, the first round in which it is free
     upwards: list[tuple[int, int, int]] = []  # (round, child, parent)
     # `parents` is in breadth-first order. So in reverse, a position has met all its children before
     # it meets its parent. Each exchange takes the first round in which both sides are free.
     for child in reversed(parents):
         if (parent := parents[child]) is not None:
-            at = max(free[child], free[parent])
-            free[child] = free[parent] = at + 1
+            at = max(free_from[child], free_from[parent])
+            free_from[child] = free_from[parent] = at + 1
             upwards.append((at, child, parent))
-    count = max(free, default=0)
+    upward_rounds = max(free_from, default=0)
     # `rounds[r][i][j]` is the weight that position i gives to its partner j in round r.
     rounds: list[list[dict[int, float | None]]]
-    rounds = [[{} for _ in range(n)] for _ in range(max(1, 2 * count))]
+    rounds = [[{} for _ in range(n)] for _ in range(max(1, 2 * upward_rounds))]
     # Each position holds the average of this many original vectors.
     sizes = [1] * n
     for at, child, parent in sorted(upwards):
