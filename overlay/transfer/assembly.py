@@ -50,14 +50,14 @@ def read_head(start: memoryview, size: int) -> tuple[Chunk, int] | None:
     kind_at = len(CHUNK_START) + unpacker.tell()  # the byte that gives the kind of bin
     if kind_at >= len(start):
         return None
-    begin = kind_at + 1 + SIZE_BYTES.get(start[kind_at], 0)  # after the length field
-    if begin > len(start):
+    data_at = kind_at + 1 + SIZE_BYTES.get(start[kind_at], 0)  # after the length field
+    if data_at > len(start):
         return None
     if not all(type(number) is int for number in (request, offset, crc32)):
         return None
-    if int.from_bytes(start[kind_at + 1 : begin]) != size - begin:
+    if int.from_bytes(start[kind_at + 1 : data_at]) != size - data_at:
         return None
-    return Chunk(request, offset, crc32, b""), begin
+    return Chunk(request, offset, crc32, b""), data_at
 
 
 class Assembly:

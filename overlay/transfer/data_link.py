@@ -283,14 +283,14 @@ class DataLink:
         """
         if (head := read_head(start, size)) is None:
             return None
-        # `start` has the chunk's header and, from index `begin` on, the first bytes of its data.
+        # `start` has the chunk's header and, from index `data_at` on, the first bytes of its data.
         # Copy these bytes now. The socket receives the remaining bytes directly.
-        chunk, begin = head
+        chunk, data_at = head
         fetch = self._fetches.get(chunk.request)
         if fetch is None or fetch.offer is None or fetch.assembly is None:
             return None
-        space = fetch.assembly.space(chunk.offset, size - begin)
-        first = start[begin:]
+        space = fetch.assembly.space(chunk.offset, size - data_at)
+        first = start[data_at:]
         space[: len(first)] = first
         self._receiving = fetch, chunk
         return space[len(first) :]
