@@ -101,7 +101,7 @@ class DataSocket:
     ) -> None:
         self._end = end_of(stream)
         self._resources = resources
-        self._masks = is_client  # RFC 6455 requires a client to mask its frames
+        self._must_mask = is_client  # RFC 6455 requires a client to mask its frames
         self._is_secured = is_secured
         self._max_message_bytes = max_message_bytes
         self.place: Place = _place_nothing
@@ -369,10 +369,10 @@ class DataSocket:
             short_length, length_bytes = 126, 2
         else:
             short_length, length_bytes = 127, 8
-        head = bytes((FINAL | opcode, short_length | (MASKED if self._masks else 0)))
+        head = bytes((FINAL | opcode, short_length | (MASKED if self._must_mask else 0)))
         if length_bytes:
             head += size.to_bytes(length_bytes)
-        if self._masks:
+        if self._must_mask:
             # TLS makes masks unnecessary (RFC 6455, section 10.3); a key of zeros changes nothing.
             key = bytes(4) if self._is_secured else os.urandom(4)
             head += key

@@ -34,11 +34,11 @@ def socket_below(stream: Any) -> trio.SocketStream | None:
     return stream
 
 
-def _end_of(stream: Any, which: str) -> Endpoint | None:
+def _end_of(stream: Any, method_name: str) -> Endpoint | None:
     if (below := socket_below(stream)) is None:
         return None
     try:
-        name = getattr(below.socket, which)()
+        name = getattr(below.socket, method_name)()
     except OSError:
         return None
     # An IPv6 address may end with a zone, as in `fe80::1%eth0`, which is cut off. A Unix socket has

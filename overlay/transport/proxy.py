@@ -189,9 +189,9 @@ def _is_in_range(host: str, exception: str) -> bool:
 def _parse_url(proxy: str) -> SplitResult | None:
     """Parse the proxy's URL. Warn and return None if it cannot be used."""
     with contextlib.suppress(ValueError):
-        parts = urlsplit(proxy)
-        if parts.scheme in PORTS and parts.hostname and parts.port != 0:
-            return parts
+        url = urlsplit(proxy)
+        if url.scheme in PORTS and url.hostname and url.port != 0:
+            return url
     # Do not repeat the warning for every connection.
     if _state().failure != UNUSABLE:
         _state().failure = UNUSABLE
@@ -201,39 +201,39 @@ def _parse_url(proxy: str) -> SplitResult | None:
 
 async def connect_through(proxy: str, host: str, port: int) -> trio.abc.Stream:
     """Connect to host:port through the proxy with this URL. Raises ProxyFailed."""
-    if (parts := _parse_url(proxy)) is None:
+    if (url := _parse_url(proxy)) is None:
         raise ProxyFailed(UNUSABLE)
     state = _state()
     async with state.password_lock:
         if state.refusal and trio.current_time() < state.refused_at + REFUSED_S:
             raise ProxyFailed(state.refusal)
-        if parts.username and not state.accepts_password:
+        if url.username and not state.accepts_password:
             # Shielded from cancellation: a caller that gave up earlier would miss a refusal of the
             # password.
             with trio.CancelScope(relative_deadline=FIRST_ANSWER_S, shield=True):
-                return await _tunnel(parts, host, port)
+                return await _tunnel(url, host, port)
             # The time is over. A refusal would have come sooner, so ask again without the lock.
             state.accepts_password = True
-    return await _tunnel(parts, host, port)
+    return await _tunnel(url, host, port)
 
 
-async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
+async def _tunnel(url: SplitResult, host: str, port: int) -> trio.abc.Stream:
     """Connect to the proxy and ask it for a tunnel to host:port. Raises ProxyFailed."""
     state = _state()
-    name = parts.hostname or ""
+    name = url.hostname or ""
     # The stack closes the connection on every way out, except when the tunnel is open.
     async with contextlib.AsyncExitStack() as unless_open:
         try:
             stream: trio.abc.Stream = await trio.open_tcp_stream(
-                name, parts.port or PORTS[parts.scheme]
+                name, url.port or PORTS[url.scheme]
             )
             unless_open.push_async_callback(trio.aclose_forcefully, stream)
             # This TLS is between this peer and the proxy. The peers' own TLS runs inside it.
-            if parts.scheme == "https":
+            if url.scheme == "https":
                 context = await trio.to_thread.run_sync(_system_authorities)
                 stream = secure = TlsStream(stream, context, server_side=False, host=name)
                 await secure.do_handshake()
-            answer = await _ask(stream, joined_address(ascii_host(host), port), parts)
+            answer = await _ask(stream, joined_address(ascii_host(host), port), url)
         except OSError as error:
             cause = f"the proxy {name} is not reached: {attempts(error)[0]}"
             raise ProxyFailed(Failure(cause)) from None
@@ -247,7 +247,7 @@ async def _tunnel(parts: SplitResult, host: str, port: int) -> trio.abc.Stream:
             unless_open.pop_all()
             return stream
         refusal = _explain_refusal(name, answer)
-        if answer.wants_authentication and parts.username:
+        if answer.wants_authentication and url.username:
             state.refusal = refusal
             state.refused_at = trio.current_time()
             log.warning("%s. The proxy is not asked again for an hour", refusal)
@@ -273,20 +273,20 @@ def _explain_refusal(proxy_name: str, answer: _Answer) -> Failure:
 _system_authorities = functools.cache(ssl.create_default_context)
 
 
-async def _ask(stream: trio.abc.Stream, target: str, proxy: SplitResult) -> _Answer:
+async def _ask(stream: trio.abc.Stream, target: str, url: SplitResult) -> _Answer:
     """Send the CONNECT request, and read the answer. Raises trio.BrokenResourceError."""
     lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
-    if proxy.username:
-        secret = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
+    if url.username:
+        secret = f"{unquote(url.username)}:{unquote(url.password or '')}"
         lines.append(f"Proxy-Authorization: Basic {base64.b64encode(secret.encode()).decode()}")
     await stream.send_all("\r\n".join([*lines, "", ""]).encode())
-    answer = b""
-    while not answer.endswith(b"\r\n\r\n"):
+    received = b""
+    while not received.endswith(b"\r\n\r\n"):
         # One byte at a time: what follows the answer is for TLS.
-        if not (byte := await stream.receive_some(1)) or len(answer) > MAX_ANSWER_BYTES:
+        if not (byte := await stream.receive_some(1)) or len(received) > MAX_ANSWER_BYTES:
             raise trio.BrokenResourceError
-        answer += byte
-    status_line, *headers = answer.decode("ascii", "replace").split("\r\n")
+        received += byte
+    status_line, *headers = received.decode("ascii", "replace").split("\r\n")
     # "HTTP/1.1 403 Forbidden" gives the status "403 Forbidden".
     return _Answer(status_line.partition(" ")[2][:80], _offered_schemes(headers))
 

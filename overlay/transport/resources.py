@@ -32,8 +32,8 @@ class Bandwidth:
         if not self.bytes_per_s:
             return wanted
         now = self._clock()
-        most = max(2 * MIN_BYTES, BURST_S * self.bytes_per_s)
-        self._left = min(most, self._left + (now - self._at) * self.bytes_per_s)
+        capacity = max(2 * MIN_BYTES, BURST_S * self.bytes_per_s)
+        self._left = min(capacity, self._left + (now - self._at) * self.bytes_per_s)
         self._at = now
         taken = min(wanted, int(self._left))
         if taken < min(wanted, MIN_BYTES):
