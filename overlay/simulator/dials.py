@@ -66,11 +66,8 @@ class Dials:
         self._try_next(peer, dial, peer.machine.reach.routes(dial), "refused")
 
     def back(self, peer: SimulatedPeer, effect: DialBack) -> None:
-        """Simulate a dial-back, which tests whether a linked member can be dialled: connect to it,
-        and hang up.
-        """
+        """Simulate a `DialBack`. Only its first address is tried."""
         network = self._network
-        # Only the first address is tried.
         other = next((network.listener(address) for address in effect.addresses), None)
         if other is None or not other.is_up or not self._can_dial(peer, other):
             return
@@ -92,7 +89,7 @@ class Dials:
     def _try_next(
         self, peer: SimulatedPeer, dial: Dial, routes: Iterator[str], outcome: DialOutcome
     ) -> None:
-        """Try the next address in `routes`. If none is left, the dial fails with `outcome`."""
+        """Try the next address in `routes`. `outcome` is the dial's result if none is left."""
         address = next(routes, None)
         if address is None:
             self._fail(peer, dial, 0.0, outcome)
@@ -109,9 +106,6 @@ class Dials:
         routes: Iterator[str],
         outcome: DialOutcome,
     ) -> None:
-        """Try one direct address. `outcome` is the dial's result so far, and `routes` has the
-        remaining addresses.
-        """
         network = self._network
         other = self._network.listener(address)
         outward_s = self._delay_s(1)
@@ -130,7 +124,6 @@ class Dials:
             self._fail(peer, dial, outward_s + return_s, "declined")
         else:
             network.count(DIAL_MESSAGES, DIAL_BYTES)
-            # The last argument is the relay's id, '' for a direct link.
             network.later(outward_s + handshakes_s, self._on_hello, peer, other, dial, return_s, "")
 
     def _try_relayed(
@@ -162,18 +155,18 @@ class Dials:
             # relay, and of the two peers with each other.
             network.count(4 * DIAL_MESSAGES, 3 * DIAL_BYTES)
             took_s = self._delay_s(3 * HANDSHAKE_TRIPS + 3)
-            back_s = self._delay_s(2)
-            network.later(took_s, self._on_hello, peer, other, dial, back_s, relay.id)
+            return_s = self._delay_s(2)
+            network.later(took_s, self._on_hello, peer, other, dial, return_s, relay.id)
 
     def _on_hello(
-        self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, back_s: float, relay: str
+        self, peer: SimulatedPeer, other: SimulatedPeer, dial: Dial, return_s: float, relay: str
     ) -> None:
-        """The hello of `peer` arrives at `other`; the answer takes `back_s`."""
+        """The hello of `peer` arrives at `other`. `relay` is an id, or '' for a direct link."""
         network = self._network
         if not peer.running:
             return
         if not other.running:
-            self._fail(peer, dial, back_s, "refused")
+            self._fail(peer, dial, return_s, "refused")
             return
         if other.stopped or network.is_cut(peer.id, other.id):
             self._fail(peer, dial, dial.timeout_s, "unreachable")
@@ -193,14 +186,14 @@ class Dials:
             network.handle(other, Arrived(peer.id))
         refuse = refusal(hello, accepting, is_adopting=False, now=network.now)
         if refuse is not None:
-            self._decline(peer, other, dial, hello, refuse, back_s)
+            self._decline(peer, other, dial, hello, refuse, return_s)
             return
         if not accepting.network_id:
             accepting.adopt_network(hello.network)
         connection = Connection(peer.id, network.now, relay)
         welcome = make_welcome(accepting, other.instance)
         network.open_link(other, peer, connection, link_up(hello, "", connection.way))
-        network.later(back_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
+        network.later(return_s, peer.do, self._on_welcome, peer, other, connection, dial, welcome)
 
     def _decline(
         self,
@@ -209,7 +202,7 @@ class Dials:
         dial: Dial,
         hello: Hello,
         refuse: Refuse,
-        back_s: float,
+        return_s: float,
     ) -> None:
         """Let `other` refuse the link. If neither peer has a network yet, they tell each other the
         lowest id that they know, to agree on a founder.
@@ -219,11 +212,10 @@ class Dials:
             network.handle(other, MetHomeless(hello.candidacy, ""))
         if refuse.candidacy is not None:
             met = MetHomeless(refuse.candidacy, dial.target)
-            network.later(back_s, peer.do, network.handle, peer, met)
-        # "duplicate" means that `other` is dialling `peer` at the same time.
+            network.later(return_s, peer.do, network.handle, peer, met)
         crossed = refuse.kind == "duplicate"
         failed = DialFailed(dial.target, "declined", refuse.reason, crossed)
-        network.later(back_s, peer.do, network.handle, peer, failed)
+        network.later(return_s, peer.do, network.handle, peer, failed)
 
     def _on_welcome(
         self,
@@ -250,6 +242,5 @@ class Dials:
         network.open_link(peer, other, connection, event)
 
     def _fail(self, peer: SimulatedPeer, dial: Dial, delay_s: float, outcome: DialOutcome) -> None:
-        """Tell the peer's machine after `delay_s` that its dial has failed."""
         event = DialFailed(dial.target, outcome, reason=outcome)
         self._network.later(delay_s, peer.do, self._network.handle, peer, event)

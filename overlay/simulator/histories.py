@@ -52,7 +52,6 @@ STAYS_S = 10
 class Outcome:
     """The result of one history."""
 
-    # The random seed of the history.
     seed: int
     # The number of members at the start.
     members: int
@@ -81,8 +80,6 @@ def live_through(seed: int, *, limit_s: float, max_members: int = MAX_MEMBERS) -
     history.happen()
     network = history.network
     groups = history.groups()
-    # Check the invariant each second. Stop when it has held for STAYS_S, or is still violated after
-    # the time limit.
     ended_at = last_violation_at = network.now
     flaw = ""
     while network.now - last_violation_at < STAYS_S and last_violation_at - ended_at <= limit_s:
@@ -133,15 +130,14 @@ class History:
             conditions=Conditions(parse_latency("lan")),
             network_id=make_entry(seed, -1).peer_id,
         )
-        # The fraction of members that are hidden.
         self._hidden_fraction = rng.choice([0.0, 0.0, 0.3, 0.8])
         self._relay_count = min(rng.choice([0, 0, 1, 2]), self.size - 1)
         self._hidden: set[int] = set()  # the members that are hidden for good
         self._entries: dict[int, MemberEntry] = {}  # as each member's owner has configured it
-        self._seeds: dict[int, tuple[str, ...]] = {}  # the addresses in each member's ticket
+        self._seed_addresses: dict[int, tuple[str, ...]] = {}  # from each member's ticket
         # Whether members keep their tickets' addresses as seeds, which they dial again later.
         # Otherwise they dial such an address only once, to join.
-        self._has_seeds = rng.random() < 0.5
+        self._keeps_seed_addresses = rng.random() < 0.5
         # For each member, the newest entry that it has seen of every other member.
         self._learnt: dict[int, dict[str, MemberEntry]] = {}
         self._backups: dict[int, Backup] = {}
@@ -151,7 +147,7 @@ class History:
         self.network.run_for(8.0)
 
     def happen(self) -> None:
-        """Let the events happen, then end all cuts and resume all stopped members."""
+        """Let one to seven random events happen, and then mend the network."""
         # An event that is listed twice is drawn twice as often.
         events: list[Callable[[], str]] = [
             *(self._crash, self._crash, self._restart, self._restart, self._restore),
@@ -170,13 +166,12 @@ class History:
 
         self._note_entries()
         network = self.network
-        # Start from the existing links. Add an edge wherever a member knows an address at which
-        # another running member can be dialled.
+        # Members that have a link belong together too, even if both are hidden.
         graph = links_between(self.network.up())
         for peer in network.up():
             entries = self._learnt[peer.number].values()
             addresses = [address for entry in entries for address in entry.own_addresses]
-            for address in (*addresses, *self._seeds[peer.number]):
+            for address in (*addresses, *self._seed_addresses[peer.number]):
                 other = network.listener(address)
                 if other is not None and other.is_up and other.id not in network.hidden:
                     graph.add_edge(peer.id, other.id)
@@ -232,9 +227,9 @@ class History:
         self.network.run_for(self._log_uniform(20.0, 120.0))
         self._note_entries()
         outage_s = 86400 * self._rng.choice(OUTAGE_DAYS)
+        # The clocks jump in three steps, so that the members run in between.
         for _ in range(3):
             self.network.skip(outage_s / 3)
-            # The jump of the clocks has three steps, so that the members run in between.
             self.network.run_for(10.0)
         return f"{cut} for {outage_s / 86400:.1f} days"
 
@@ -286,9 +281,9 @@ class History:
                 entry = replace(entry, addresses=(NOWHERE,))
         self._entries[number] = entry
         ticket = () if is_first else (self._rng.choice(dialable),)
-        self._seeds[number] = ticket if self._has_seeds else ()
-        peer = network.start(number, entry, self._seeds[number])
-        if ticket and not self._has_seeds:
+        self._seed_addresses[number] = ticket if self._keeps_seed_addresses else ()
+        peer = network.start(number, entry, self._seed_addresses[number])
+        if ticket and not self._keeps_seed_addresses:
             network.perform(peer, [Dial(ticket[0], ticket, network.profile.dial_timeout_s)])
         return number
 
@@ -308,7 +303,7 @@ class History:
             if self._rng.random() < 0.3:
                 entry = self._move(number)
         entry = replace(entry, incarnation=incarnation + 1)
-        self.network.start(number, entry, self._seeds[number], stored=stored)
+        self.network.start(number, entry, self._seed_addresses[number], stored=stored)
 
     def _move(self, number: int) -> MemberEntry:
         """Give a member a new address, or swap it with that of a member that does not run."""
@@ -346,7 +341,6 @@ class History:
         limit = len(candidates) - spare
         if limit < 1:
             return []
-        # `count` is usually small. Draw either that many members, or all but about that many.
         count = int(self._log_uniform(1, limit + 1))
         return sorted(self._rng.sample(candidates, self._rng.choice([count, limit + 1 - count])))
 

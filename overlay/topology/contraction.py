@@ -11,7 +11,8 @@ from random import Random
 
 Rows = Sequence[Mapping[int, float]]
 
-# How often the vector is multiplied by all matrices of a period; the second half is measured.
+# How many periods are applied to random values. Only the second half is measured, because by then
+# mostly the slowest part of the disagreement remains.
 ITERATIONS = 120
 # If an iteration reduces the disagreement by this factor, the average is exact up to rounding.
 EXACT = 1e-10
@@ -35,17 +36,16 @@ def estimated_contraction_gap(rounds: Sequence[Rows]) -> float:
     for iteration in range(ITERATIONS):
         for rows in rounds:
             values = _mixed(rows, values)
-        values, size = _scaled(_centred(values))
-        if size < EXACT:
+        values, norm = _scaled(_centred(values))
+        if norm < EXACT:
             return 1.0
         if 2 * iteration >= ITERATIONS:
-            sum_of_logs += math.log(size)
+            sum_of_logs += math.log(norm)
     # The geometric mean of the measured factors, converted from one period to one round.
     return 1.0 - math.exp(sum_of_logs / (ITERATIONS - ITERATIONS // 2) / len(rounds))
 
 
 def _mixed(rows: Rows, values: list[float]) -> list[float]:
-    """Return the values after one round of averaging."""
     return [
         own + sum([weight * (values[other] - own) for other, weight in row.items()])
         for own, row in zip(values, rows, strict=True)
@@ -59,5 +59,5 @@ def _centred(values: list[float]) -> list[float]:
 
 def _scaled(values: list[float]) -> tuple[list[float], float]:
     """Return the values scaled to norm 1, and their norm before the scaling."""
-    size = math.sqrt(sum([value * value for value in values]))
-    return [value / size for value in values] if size else values, size
+    norm = math.sqrt(sum([value * value for value in values]))
+    return [value / norm for value in values] if norm else values, norm

@@ -23,9 +23,7 @@ def local_end(stream: Any) -> Endpoint | None:
 
 
 def remote_end(stream: Any) -> Endpoint | None:
-    """Return the IP address and port of the other machine's end of a stream, or None as `local_end`
-    does.
-    """
+    """Like `local_end`, for the other machine's end."""
     return _end_of(stream, "getpeername")
 
 
@@ -36,12 +34,11 @@ def socket_below(stream: Any) -> trio.SocketStream | None:
     return stream
 
 
-def _end_of(stream: Any, which: str) -> Endpoint | None:
-    """Ask the stream's socket for an address. `which` names the socket's method to call."""
+def _end_of(stream: Any, method_name: str) -> Endpoint | None:
     if (below := socket_below(stream)) is None:
         return None
     try:
-        name = getattr(below.socket, which)()
+        name = getattr(below.socket, method_name)()
     except OSError:
         return None
     # An IPv6 address may end with a zone, as in `fe80::1%eth0`, which is cut off. A Unix socket has
