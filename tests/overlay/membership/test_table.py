@@ -701,3 +701,9 @@ def test_when_a_revocation_ends_the_digest_is_as_without_it(table, revocation, m
     assert table.digests != before
     table.expire(1.0 + LONGEST_S + PERIOD_S)
     assert table.digests == before
+
+
+def test_a_death_that_cannot_be_refuted_is_ignored_also_among_many(table, member, fate):
+    table.merge(member(1, incarnation=MAX_HEARD_INCARNATION), 0.0)
+    assert table.judge_many([fate(1, MAX_HEARD_INCARNATION, State.DEAD)], 1.0) == []
+    assert table.is_live(member(1).peer_id)
