@@ -61,8 +61,8 @@ class Credentials:
         self.deputy_key = read_key(folder / "deputy.key")
         key = read_key(folder / "identity.pem")
         self.key = key or new_key()
-        # The new key during a change of the key, while the request has no answer. An issuer may
-        # already have accepted it.
+        # During a key change: the new key that was sent to an issuer. It is kept for the next
+        # attempt, because the issuer may have accepted it even if no answer came.
         self.next_key: Ed25519PrivateKey | None = None
         if key is None:
             self._save_identity(self.key, ())
@@ -159,9 +159,7 @@ class Credentials:
         return True
 
     def renew(self, chain: Chain, *, key: Ed25519PrivateKey | None = None) -> None:
-        """Replace the certificate by a newer certificate. If that is for another key, pass that
-        `key`.
-        """
+        """Replace the certificate by a newer one. Pass `key` if the key changes too."""
         key = key or self.key
         if read_chain(chain).peer_id != key_id(key):
             raise ValueError("the certificate is for another key")
@@ -181,8 +179,8 @@ class Credentials:
         self.renew(self.certify(key, "founder", lifetime_s=lifetime_s, site=site))
 
     def sign_again(self, revocation: Revocation) -> Revocation:
-        """Sign another member's revocation again with the authority's key. Only the founder can do
-        this.
+        """At the founder: return a copy of an issuer's revocation, signed with the authority's key
+        (`daemon.storage.members` says when that is needed).
         """
         assert self.authority_key is not None
         now = int(time.time())
@@ -234,7 +232,7 @@ class Credentials:
         self._save_identity(self.key, self.chain)
 
     def _save_identity(self, key: Ed25519PrivateKey, chain: Chain) -> None:
-        """Write the key and its chain atomically into one file, so that they always match."""
+        # The key and its chain share one file, so that they always match.
         text = to_pem(key) + certificates_to_pem(*chain)
         write_secret(self._folder / "identity.pem", text)
 

@@ -9,7 +9,7 @@ Rules kept here:
 - a use is stored before the certificate is given. The same key may ask again if the answer was
   lost, which counts as no further use;
 - tickets that were used up or have expired are remembered, so that the refusal can say why;
-- the holder of a valid ticket may see the jobs before it joins (`preview`), which counts as no use.
+- the holder of a valid ticket may see a *preview* of a job before it joins, which counts as no use.
 """
 
 from __future__ import annotations
@@ -125,13 +125,11 @@ class Registrar:
         self.check(ttl_s, uses, role)
         secret = secrets.token_bytes(SECRET_BYTES)
         expires_at = int(time.time() + ttl_s)
-        # Only the secret's hash is stored. The secret itself is only in the returned ticket.
         invitation = StoredTicket(_hash(secret), role, uses, expires_at)
         # Store the site first, so that a site's ticket never exists without its site.
         if site and self._sites is not None:
             await self._sites.bind(invitation.hash, site, expires_at)
         await self._store.in_thread(self._store.add_invitation, invitation)
-        # Whether one of the ticket's addresses is that of a relay.
         names_relay = not set(addresses).isdisjoint(relay_addresses(self._overlay.table))
         ticket = Ticket(self._credentials.network, addresses, secret, expires_at, names_relay)
         self._on_changed()
@@ -182,7 +180,6 @@ class Registrar:
                 role = min(role, read_chain(known.chain).role, key=ROLES.index)
             if role != "member" and not self._credentials.is_founder:
                 raise Denied("role", "only the founder gives an issuer a site: ask it for a ticket")
-        # Store the use before the certificate is given. The same key may redeem the ticket again.
         if not await self._store.in_thread(self._store.redeem, invitation.hash, newcomer):
             raise Denied("used", USED)
         site = "" if sites is None else await sites.admit(invitation.hash, newcomer)
@@ -196,7 +193,7 @@ class Registrar:
             self._sites.on_changed()
 
     def _valid_invitation(self, secret: bytes) -> StoredTicket:
-        """Return the invitation with this secret. It may have been used up. Raises Denied."""
+        """Return the stored ticket with this secret, even if it is used up. Raises Denied."""
         if not self._credentials.may_enrol:
             raise Denied("role", "that member is no issuer (any more): ask for another ticket")
         invitation = self._store.invitation(_hash(secret))
@@ -210,8 +207,7 @@ class Registrar:
         return invitation
 
     async def show_job(self, asked: Ask, accept: Accept, *, passes_on: bool) -> Preview:
-        """Return the job that a ticket's holder asks to see. This is no use of the ticket. Raises
-        Denied.
+        """Return the job that a ticket's holder asks to see. Raises Denied.
 
         If this peer does not know the ticket and `passes_on` is true, the issuers are asked.
         `accept` tells the holder that the ticket is valid, before the job is prepared.
@@ -223,7 +219,6 @@ class Registrar:
             if not passes_on or error.kind not in ("unknown", "role"):
                 raise
             return await self._job_of_issuers(asked, accept)
-        # `tickets` lists only the tickets that have uses left.
         if all(usable.hash != invitation.hash for usable, _ in await self.tickets()):
             raise Denied("used", USED)
         if not self._previews.available_tokens:
@@ -235,21 +230,20 @@ class Registrar:
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
         """Ask the issuers to show the job to the holder of a ticket that was not made here."""
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
-        # The issuers that have not answered so far.
         silent = {issuer for issuer, _ in issuer_addresses}
         denied = None  # the refusal of an issuer whose release is too old for previews
-        is_accepted = False  # once an issuer has accepted the ticket, no other issuer is tried
+        is_accepted = False
+        # The time limit and the lock cover only the search for the ticket's maker. Once the maker
+        # has accepted the ticket, both end: a large job takes long to transfer, and peers that join
+        # must not wait for that.
         with trio.move_on_after(ASKING_S) as limit:
             async with AsyncExitStack() as asking:
 
                 async def accepted() -> None:
-                    """An issuer has accepted the ticket: lift the time limit, tell the holder."""
                     nonlocal is_accepted
                     is_accepted = True
                     limit.deadline = math.inf
-                    # Release the lock, so that peers that join do not wait for the transfer of a
-                    # large job.
-                    await asking.aclose()
+                    await asking.aclose()  # releases the lock
                     await accept()
 
                 await asking.enter_async_context(self._asking)
@@ -263,8 +257,6 @@ class Registrar:
                             raise Denied("busy", reason) from None
                     except Denied as error:
                         silent.discard(issuer)
-                        # Try the next issuer if this one is too old, or does not know the ticket.
-                        # Any other refusal is final.
                         if error.kind == "older":
                             denied = error
                         elif error.kind != "unknown" or is_accepted:
@@ -277,8 +269,6 @@ class Registrar:
         """
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
         silent = {issuer for issuer, _ in issuer_addresses}
-        # Only the ticket's maker knows it. So go on after no answer, or the answer "unknown". Any
-        # other refusal is final.
         async with self._asking:
             for issuer, address in issuer_addresses:
                 try:
@@ -296,12 +286,11 @@ class Registrar:
     def _not_found(self, silent: set[str]) -> Denied:
         """Return the refusal for a ticket that no issuer has recognized.
 
-        The refusal is not final if an issuer is absent, or is in `silent` (it was asked and did not
-        answer).
+        Only a ticket's maker knows the ticket. So the refusal is not final ("away") if an issuer
+        is absent, or is in `silent`: it should have been asked, and has not answered.
         """
         if silent:
             return Denied("away", AWAY)
-        # An issuer that is offline may have made the ticket.
         for member in self._overlay.members.members():
             is_absent = member.state not in (State.ALIVE, State.REVOKED)
             if is_absent and read_chain(member.entry.chain).role != "member":
@@ -349,7 +338,6 @@ class Registrar:
     def _certify(
         self, key: Ed25519PublicKey, role: Role, site: str, *, is_relay: bool = False
     ) -> Chain:
-        """Issue a certificate for `key`. Raises Denied if this peer may not issue it."""
         try:
             return self._credentials.certify(key, role, site=site, is_relay=is_relay)
         except ValueError as error:

@@ -75,8 +75,8 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
         _found_network(config, store, credentials)
     # In the remaining cases, this peer is a member already.
     elif _is_revoked(credentials.peer_id, store):
-        # If a next key is stored, the daemon was killed during a change of its key. Its old id is
-        # revoked, but the peer was not excluded: `use_next_key` switches to the next key.
+        # A key change revokes the old id too. If the daemon was killed during one, the next key is
+        # on the disk, and `use_next_key` completes the change. Otherwise this peer was excluded.
         if not credentials.use_next_key() and not await _rejoin(tickets, store, credentials, tcp):
             log.warning("this peer was revoked: it has no links; ask for a new ticket")
     elif needs_ticket(credentials, is_revoked=False):
@@ -89,12 +89,10 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
 
 
 def _is_revoked(peer_id: str, store: Store) -> bool:
-    """Whether the store has a revocation of this id."""
     return peer_id in Revocations(stored_revocations(store)[0])
 
 
 def _certificate_expired(config: Config) -> CannotJoin:
-    """Return the error for a member that has an expired certificate, and no ticket."""
     today = time.strftime("%Y-%m-%d", time.gmtime())
     return CannotJoin(
         "this peer's certificate has expired: ask an issuer for a ticket (gossipctl"
@@ -114,9 +112,7 @@ def needs_ticket(credentials: Credentials, *, is_revoked: bool) -> bool:
 
 
 def given_addresses(entries: Iterable[str]) -> list[str]:
-    """Return the addresses in the entries of `overlay.join`, including the addresses inside
-    tickets.
-    """
+    """Return the addresses in the entries of `overlay.join`, also those inside tickets."""
     return [
         address
         for entry in entries
@@ -125,8 +121,8 @@ def given_addresses(entries: Iterable[str]) -> list[str]:
 
 
 def seeds(entries: Iterable[str], store: Store) -> tuple[str, ...]:
-    """Return the addresses to dial first: the addresses in `entries` (which are addresses and
-    tickets), and those of the last redeemed ticket. They are tried again until a member answers.
+    """Return the addresses to dial until a member answers: the `given_addresses`, and those of the
+    last redeemed ticket.
     """
     return tuple(dict.fromkeys([*given_addresses(entries), *store.get("seeds").split()]))
 
@@ -214,8 +210,8 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
             if left_s <= 0:
                 reason = "the ticket has expired, and its maker is not online: ask for a new one"
                 raise CannotJoin(reason) from None
-            # Extend the deadline, so that this peer also keeps trying if the relay restarts
-            # meanwhile.
+            # A member, such as a relay, has answered for the absent issuer. Extend the deadline,
+            # so that this peer keeps trying even if that member is unreachable for a while.
             deadline = trio.current_time() + left_s
             warning = f"{error}. This peer keeps trying; ask the ticket's maker to start gossipd"
             wait_s = AWAY_RETRY_S

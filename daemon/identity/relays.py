@@ -48,7 +48,8 @@ async def add_relay(
     """
     if overlay.table.get(code.relay) is not None or code.relay in overlay.table.revocations:
         raise NotAdded(Message(USED, "a relay prints a new one when it is removed"))
-    # Becomes true if the relay asks for a certificate, and so belonged to no network yet.
+    # If some network has adopted the relay before, `adopt` does not call `offer`. Only the dial
+    # below then shows whether that network is this one.
     was_free = False
 
     def offer(key: Ed25519PublicKey) -> Adopt:

@@ -3,13 +3,10 @@
 Rules kept here:
 - a certificate is renewed after two thirds of its lifetime, by any issuer that answers. Only the
   founder renews an issuer's certificate. A failure is reported, and the renewal is tried again;
-- a certificate is never replaced by a worse certificate. A new certificate is worse if it is not
-  valid now, expires no later, is for a lower role, lacks this peer's site, or no longer says that
-  this peer is a relay;
-- a new key is a new id. The peer uses its old certificate to get a certificate for the new key,
+- a certificate is never replaced by one that is not valid now, or is worse (`_why_worse`);
+- to change its key, the peer uses its old certificate to get a certificate for the new key,
   revokes the old id itself, and restarts under the new id with all its state. If the peer is an
-  issuer, the founder certifies it, and signs again what it had signed about others under the old
-  id.
+  issuer, the founder signs again what the peer had signed about others under the old id.
 """
 
 from __future__ import annotations
@@ -83,7 +80,7 @@ class NotRenewed(Exception):
 
 
 def due_at(certified: Certified) -> float:
-    """Return when to renew a certificate, in Unix seconds: after two thirds of its lifetime."""
+    """Return when to renew a certificate, in Unix seconds."""
     # `begins_at` is backdated, so that peers whose clocks are behind accept the certificate.
     made_at = certified.begins_at + BACKDATED.total_seconds()
     return made_at + (certified.expires_at - made_at) * 2 / 3
@@ -160,7 +157,6 @@ async def rotate(node: Renewing) -> str:
     async with node.certificate_lock:
         # If an earlier attempt got no answer, use its key again: an issuer may have accepted it.
         key = credentials.next_key or new_key()
-        # The revocation of the old id, which names the new key as its successor.
         change = signer.revocation(credentials.peer_id, "its owner changed the key", successor=key)
         if credentials.is_founder:
             chain = credentials.certify(key.public_key(), "founder", site=credentials.site)
@@ -182,16 +178,15 @@ async def _from_an_issuer(
     """Get a certificate from an issuer, for this peer's key or for a new key. A new key needs the
     `revocation` of the old id.
 
-    For a new key, each issuer is first tested with an ordinary renewal, because the old id cannot
-    be used any more after the real request.
+    An issuer that certifies a new key revokes the old id, so a bad certificate could then not be
+    refused. Therefore each issuer is first tested with an ordinary renewal of the old key.
     """
     reasons = []
     credentials = node.credentials
     keeps_key = revocation is None
     for _, address in issuers(node.overlay, credentials.certified.role):
         try:
-            # An ordinary renewal, or the test of the issuer. The test is skipped if the new key was
-            # sent before, because the old id may be revoked already.
+            # The test is skipped if the new key was sent before: the old id may be revoked already.
             was_new_key_sent = credentials.next_key is not None
             if keeps_key or not was_new_key_sent:
                 chain = await _ask(node, address, credentials.key)
@@ -200,7 +195,6 @@ async def _from_an_issuer(
                     continue
                 if keeps_key:
                     return chain
-            # The real request for the new key. Remember the key first, in case the answer is lost.
             credentials.next_key = key
             return await _ask(node, address, key, revocation)
         except (Denied, Unreachable) as error:
@@ -211,7 +205,6 @@ async def _from_an_issuer(
 async def _ask(
     node: Renewing, address: str, key: Ed25519PrivateKey, revocation: Revocation | None = None
 ) -> Chain:
-    """Ask the issuer at `address` to certify `key`. Raises Denied or Unreachable."""
     credentials = node.credentials
     return await enrolment.renew(
         node.overlay.network,
@@ -275,10 +268,8 @@ def issuers(overlay: Overlay, wanted: Role) -> list[tuple[str, str]]:
             addresses_by_issuer.append(
                 [(entry.peer_id, way) for way in overlay.ways_to(entry.peer_id)]
             )
-    # Interleave the lists: the first address of each issuer, then the second of each, and so on.
     return [way for rank in zip_longest(*addresses_by_issuer) for way in rank if way]
 
 
 def _lifetime_s(certified: Certified) -> float:
-    """Return the time from a certificate's issue to its expiry."""
     return certified.expires_at - certified.begins_at - BACKDATED.total_seconds()
