@@ -60,7 +60,7 @@ class Arrival:
         self.needs_owner = False
         # Recent pairs of a time and the value of `received` at that time.
         self._progress_samples: deque[tuple[float, int]] = deque()
-        # When a neighbour last gave a piece, or answered that it is still fetching the base.
+        # When the wait of NEIGHBOURS_S last began.
         self._last_offer_at = trio.current_time()
         # When this machine and the Hub were last tried in vain.
         self._machine_at = -math.inf
@@ -72,7 +72,6 @@ class Arrival:
         """The estimated time until the base is here, None while no bytes come."""
         if self.is_whole or len(self._progress_samples) < 2:
             return None
-        # The missing bytes, divided by the speed between the oldest and the newest sample.
         (began, before) = self._progress_samples[0]
         (now, after) = self._progress_samples[-1]
         return (self.base.size - after) * (now - began) / max(1, after - before)
@@ -99,8 +98,7 @@ class Arrival:
             return
         try:
             if await self._from_machine(config) or await self._from_others(local, config, is_own):
-                # The base is complete. Delete the partial download and the Hub client's cache.
-                # (`True` makes `rmtree` ignore errors.)
+                # Delete the partial download and the Hub client's cache; `True` ignores errors.
                 for leftover in (storage.partial_of, cache_of):
                     path = leftover(self._folder, self.base)
                     await trio.to_thread.run_sync(shutil.rmtree, path, True)
@@ -126,7 +124,6 @@ class Arrival:
             return False
         if not storage.is_whole(self._folder, self.base):
             await self._scan_disk()
-        # `storage.take` looks for a copy, and puts it into the directory of bases.
         take = partial(storage.take, self._folder, self.base, map(Path, config.bases.folders))
         try:
             await trio.to_thread.run_sync(take, abandon_on_cancel=True)
@@ -146,7 +143,6 @@ class Arrival:
         """Ask the neighbours, and then the hub. Returns whether the base is complete."""
         neighbours = self.neighbours
         await self._scan_disk()
-        # No neighbour passes on a gated base.
         if self.base.gated:
             return await self._from_last_source(local, config)
 
@@ -154,7 +150,6 @@ class Arrival:
             self._last_offer_at = trio.current_time()
             self._on_progress(local.name_of(peer), neighbours.received)
 
-        # Fetch the missing pieces. If all are here, check the files and move them into place.
         if await neighbours.attempt(local, on_piece):
             try:
                 await trio.to_thread.run_sync(storage.finish, self._folder, self.base)
@@ -162,9 +157,8 @@ class Arrival:
                 return False
             self.source = self.source or HERE
             return True
-        # The neighbours have not completed the base. Wait for them until NEIGHBOURS_S after their
-        # last offer. The answer COMING (the neighbour is still fetching the base) is an offer too.
-        # The leader does not wait.
+        # The base is still incomplete. A neighbour that is fetching it (COMING) will soon have
+        # pieces, so its answer restarts the wait of NEIGHBOURS_S, as a piece does.
         self.source = ""
         self.received = neighbours.received
         self._progress_samples.clear()
@@ -217,12 +211,10 @@ class Arrival:
             samples.popleft()
 
     def _check_space(self, needed: int) -> None:
-        """Raise OSError if `needed` more bytes would leave less than SPARE_BYTES free."""
         if needed and shutil.disk_usage(self._folder).free < needed + SPARE_BYTES:
             raise OSError(errno.ENOSPC, "")
 
     def _disk_problem(self, error: OSError) -> Message:
-        """Tell the owner why the base cannot be written, and what to do."""
         base = f"the base {self.base.name} ({megabytes(self.base.size)})"
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return Message(
@@ -236,7 +228,7 @@ class Arrival:
         return Message(f"{base} cannot be stored: {error}", f"let gossipd write to {self._folder}")
 
     def _no_source(self, local: LocalPeer, config: Config) -> Message:
-        """Tell the owner why each source has failed, and what to do."""
+        """Return the message that says why each source has failed, and what to do."""
         answers = sorted(
             f"{local.name_of(peer)}: {why}" for peer, why in self.neighbours.answers.items()
         )
@@ -250,7 +242,6 @@ class Arrival:
         else:
             hub_reason = f"its download failed ({self._hub_error})"
         if self.base.gated:
-            # `way_through_gate` tells the owner how to get access to the base.
             advice = self.base.way_through_gate
             if self.base.revision:
                 advice += " as the user that runs gossipd"

@@ -31,33 +31,29 @@ class BaseDirectory:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        # Serves the neighbours that download a base from this peer one after the other.
         self.piece_queue = PieceQueue()
         self._arrivals: dict[str, Arrival] = {}
         # The digests of the bases that a job has used since the daemon started.
         self._once_used: set[str] = set()
 
     def arrival(self, base: Base) -> Arrival:
-        """Return the download state of a base that a job needs, and create that state if
-        it is new.
-        """
+        """Return the `Arrival` of a base that a job needs, and create it at the first call."""
         if (digest := base.digest) not in self._arrivals:
             self._arrivals[digest] = Arrival(base, self.folder)
         return self._arrivals[digest]
 
     def known(self, digest: str) -> Arrival | None:
-        """Return the download of a base, or None if no job has needed it since the daemon
-        started."""
+        """Return the `Arrival` of a base if one exists, without creating it."""
         return self._arrivals.get(digest)
 
     def forget(self, digest: str) -> None:
-        """Drop the download state of a base that was deleted from the disk."""
+        """Drop the `Arrival` of a base that was deleted from the disk."""
         self._once_used.add(digest)
         self._arrivals.pop(digest, None)
 
     async def remove_unused(self, used: Collection[str]) -> int:
-        """Delete all bases except the bases with the `used` digests. Returns the bytes that were
-        freed.
+        """Delete the bases whose digests are not in `used`, except new ones (see UNCLAIMED_S).
+        Returns the bytes that were freed.
         """
         self._once_used.update(used, self._arrivals)
 

@@ -31,7 +31,7 @@ SLACK_BYTES = 1 << 20
 
 
 def cache_of(folder: Path, base: Base) -> Path:
-    """Return the folder for the client's cache. `folder` is the peer's directory of bases."""
+    """Return the folder for the client's cache."""
     return folder / f"{base.digest}.hub"
 
 
@@ -74,8 +74,8 @@ async def from_hub(folder: Path, base: Base, on_progress: Callable[[int], None])
             problem = f"the download cannot be started: {error}"
         nursery.cancel_scope.cancel()
     if problem:
-        # If the download is complete but failed, its files are not the pinned files. Delete them,
-        # or each attempt would find them in the cache again.
+        # A failure although all bytes are here means that the files are not the pinned ones. Delete
+        # them, or each attempt would find them in the cache again.
         if await trio.to_thread.run_sync(_size_of, cache / "hub") >= base.size:
             await trio.to_thread.run_sync(shutil.rmtree, cache, True)
         raise BaseError(problem)

@@ -70,9 +70,6 @@ class JobBase:
 
     @property
     def _is_accepted(self) -> bool:
-        """Whether this peer accepts the current job: the job is not refused, waits for no approval,
-        and is not a closed study that leaves this peer out. See the module's first rule.
-        """
         posted = self._board.posted
         if posted is None or self._local.is_outside:
             return False
@@ -93,7 +90,6 @@ class JobBase:
             self._directory.forget(self.digest)  # the owner has deleted the base from the disk
             self._local.touch()
             arrival = self._directory.arrival(base)
-        # The job has failed only if the owner must act. Otherwise it is still starting.
         if arrival.problem:
             state = State.FAILED if arrival.needs_owner else State.STARTING
             return Status(state, arrival.problem, reasons.NO_BASE)
@@ -203,15 +199,12 @@ class JobBase:
         folder = self._directory.folder
         if base is None or not self.pins(want.scope):  # another job has arrived
             raise FetchFailed(LACKS)
-        # Check the neighbour: it must not be blocked, and must take part in training (`learner`).
         # The caller, `provide_piece`, has already refused gated bases.
         member_entry = local.overlay.members.get(peer)
         if local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if member_entry is None or not member_entry.learner:
             raise FetchFailed("it gives the base only to those who take part in the job")
-        # Check this peer: it must have accepted the job, and have the whole base. LACKS says that
-        # it does not have the base, and COMING that it is still fetching it.
         if not self._is_accepted:
             raise FetchFailed(LACKS)
         if (arrival := self.arrival) is not None and not arrival.is_whole:
@@ -223,7 +216,6 @@ class JobBase:
         if is_queued:
             await self._directory.piece_queue.wait(peer)
         blob = await read_piece(storage.folder_of(folder, base) / file.name, file.size, want)
-        # Enter the piece into the owner's log of what was sent.
         local.record_blob(peer, run, want.stream, blob)
         return blob
 
@@ -236,7 +228,6 @@ async def provide_piece(jobs: Sequence[JobBase], peer: str, want: Want) -> Blob:
     is_queued = any(job.is_training for job in jobs)
     refusal = FetchFailed(LACKS)
     jobs_with_file = [job for job in jobs if job.pins(want.scope)]
-    # If one job knows the file as gated, no other job may give it either.
     if any(job.is_gated for job in jobs_with_file):
         raise FetchFailed(GATED)
     for job in jobs_with_file:
@@ -251,7 +242,7 @@ def described(base: Base | None, config: Config) -> BaseDescription | None:
     """Describe a base for an owner who is asked to approve its job; None without a base."""
     if base is None:
         return None
-    # List where the base would come from. Only a base with a `revision` is from the Hub.
+    # Only a base with a `revision` is from the Hub.
     hub_addresses = [hub.address()] if config.bases.hub and base.revision else []
     others = ["your neighbours", *hub_addresses]
     if base.gated:

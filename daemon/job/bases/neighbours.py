@@ -69,7 +69,7 @@ class FromNeighbours:
         askers: dict[str, Asker] = {}
         for name, file in self._files.items():
             while name not in self._checked:
-                # Verify a complete file. A wrong file is emptied, so this loop fetches it again.
+                # The check empties a wrong file, so this loop fetches it again.
                 if file.received == file.size:
                     await self._check(local, name)
                     if name not in self._checked or self._is_refused(peer):
@@ -78,7 +78,6 @@ class FromNeighbours:
                 peer = peer or self._next_neighbour(local)
                 if not peer:
                     return False
-                # Fetch the file's next piece, and append it.
                 asker = askers.setdefault(peer, Asker(local.overlay, peer))
                 began = trio.current_time()
                 try:
@@ -99,8 +98,6 @@ class FromNeighbours:
         result = await trio.to_thread.run_sync(self._files[name].check)
         if result.is_right:
             self._checked.add(name)
-        # A wrong file with several senders does not show who is to blame, so all are `doubted`. A
-        # sender is known to be `wrong` if it was the only one, or once the right file is here.
         self._setbacks.update(result.doubted)
         for peer in sorted(result.wrong):
             self.refused[peer] = trio.current_time()
@@ -127,7 +124,6 @@ class FromNeighbours:
         ]
 
         def rank(peer: str) -> tuple[int, bool, bytes]:
-            """Prefer few setbacks, then a direct link, then an order that differs at each peer."""
             tie_breaker = hashlib.sha256(f"{overlay.my_id} {peer}".encode()).digest()
             return self._setbacks[peer], overlay.links[peer].way == "relayed", tie_breaker
 

@@ -49,9 +49,7 @@ class Checked:
 
 
 class PartialFile:
-    """A file that is being downloaded. It will have `size` bytes and the hash `sha256`. `received`
-    is the number of bytes so far.
-    """
+    """A file that will have `size` bytes and the hash `sha256`, and has `received` bytes so far."""
 
     def __init__(self, path: Path, size: int, sha256: str) -> None:
         self.path = path
@@ -99,7 +97,6 @@ class PartialFile:
         if len(senders) <= 1:
             self._empty()
             return Checked(False, wrong=senders - {EARLIER})
-        # Any of the senders may be the cause, so keep the hashes of their ranges for later.
         ranges_with_sender = [sent for sent in self._ranges if sent.sender != EARLIER]
         self._doubted += [
             replace(sent, sha256=self._hash(sent.begin, sent.end)) for sent in ranges_with_sender

@@ -119,15 +119,15 @@ class PieceQueue:
 
     def __init__(self) -> None:
         self._queue = trio.StrictFIFOLock()
-        # The neighbour that is being served, until when at the latest, and the event that ends it.
+        # The neighbour that is being served. The next one waits for `_done`, at most `_until`.
         self._peer = ""
         self._until = float("-inf")
         self._done = trio.Event()
 
     async def wait(self, peer: str) -> None:
-        """Wait until a neighbour may get its piece. A new request also shows that this neighbour's
-        last piece has arrived, so that the next in the queue can be served.
-        """
+        """Wait until a neighbour may get its piece."""
+        # A neighbour does not confirm a piece. But it asks for the next one only when the last one
+        # has arrived, so that request ends its time.
         if peer == self._peer:
             self._done.set()
         async with self._queue:
