@@ -55,9 +55,8 @@ class AsyncExchange:
     """The `Exchange` of async jobs."""
 
     planner = NoPlan()
-    lockstep: ClassVar[bool] = False  # neighbours may be in different rounds
-    is_all_or_nothing: ClassVar[bool] = False  # each peer has its own model
-    # The streams and notes that this exchange uses. `state.gate` allows only these and `ANY_JOB`.
+    lockstep: ClassVar[bool] = False
+    is_all_or_nothing: ClassVar[bool] = False
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, ASK, MODEL_TO_AVERAGE), (Announce, Have)) + MERGING
     )
@@ -70,7 +69,6 @@ class AsyncExchange:
         self._local = local
         self._run = run
         self._job = setup.job
-        # Keeps only this peer's newest message.
         self._outbox = Outbox(
             layout=configured.layout,
             samples=configured.samples,
@@ -98,7 +96,7 @@ class AsyncExchange:
         self._receivers: Collection[str] = ()  # the neighbours that mix this peer's message
         self._round_s = 0.0  # the duration of the last round's training, or of its idle wait
         self._is_ending = False  # true from the last round on: no new exchange begins
-        self.epoch = 0  # a digest of the participating peers
+        self.epoch = 0
 
     @property
     def lead(self) -> int:
@@ -151,8 +149,7 @@ class AsyncExchange:
         """No-op: a model's origin matters only if all peers share one model."""
 
     async def before_training(self, number: int) -> bool:
-        """Begin round `number`. Returns whether the participating peers have changed since the last
-        round."""
+        """Update `epoch`, and return whether it has changed since the last round."""
         previous = self.epoch
         self.epoch = participants(self._local.overlay)
         return previous not in (0, self.epoch)
@@ -218,8 +215,7 @@ class AsyncExchange:
             for edge in completed
         }
         weights = {exchanged.peer: exchanged.weight for exchanged in completed}
-        # This peer's own weight is the remainder to 1. `earlier` has the own message that was
-        # swapped in each exchange, and `ages` says how many rounds old that message is.
+        # Each delta subtracts the own message that was swapped in its exchange, not the newest one.
         earlier = {exchanged.peer: exchanged.own_message for exchanged in completed}
         return Gathered(
             received,
@@ -249,7 +245,6 @@ class AsyncExchange:
         """
         self._outbox.put(number, outgoing)
         self._older_pairs.offer(self._outbox.newest(UNFORGED))
-        # Tell all neighbours this peer's round, and whether it mixes their messages (MIX) or not.
         for peer in self._local.overlay.links:
             pair = MIX if peer in self._partners else NOTHING
             announced = Announce(
@@ -282,7 +277,6 @@ class AsyncExchange:
         return bool(local.view.partners(local.train_state(), {peer}, lead=math.inf))
 
     def _at_once(self) -> int:
-        """Return how many exchanges may be open at a time: as many as fit into one round."""
         alone_s = self._edges.shortest_s()
         exchanges_per_round = self._round_s / alone_s if alone_s else MAX_OPEN
         return int(min(MAX_OPEN, max(MIN_OPEN, exchanges_per_round)))
@@ -301,19 +295,19 @@ class AsyncExchange:
         sizes = self._local.sizes
         partners = {*self._partners}.difference(self._lags.ignored)
         if weighs_records(self._job):
-            # The weight is the neighbour's fraction of the records of a few peers: this peer, the
-            # neighbour, and the largest partners that could have an exchange open at the same time.
-            # If the graph prescribes weights, all partners count.
+            # The weight is the neighbour's fraction of the records that one round could mix: this
+            # peer's, the neighbour's, and those of the largest partners that could have an exchange
+            # open too. So a round's weights sum to less than 1. If the graph prescribes weights,
+            # all partners count.
             others = sorted(partners - {peer}, key=sizes.of, reverse=True)
             weighted_peers = [
                 peer,
                 *(others[: self._at_once() - 1] if graph_weight is None else others),
             ]
-            # The last argument has the records of the neighbour and its own partners. With 0 there,
-            # only this peer's side limits the weight.
+            # The 0 stands for the records around the neighbour. They need not count here, because
+            # the neighbour proposes a weight too, and the smaller proposal wins.
             _, weights = sizes.weights(weighted_peers, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
-        # With k exchanges open at a time, each gets 1 / (1 + k), which leaves this peer as much.
         return (
             1 / (1 + min(len(partners), self._at_once())) if graph_weight is None else graph_weight
         )

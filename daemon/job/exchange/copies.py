@@ -52,7 +52,8 @@ class Copies:
         self._layout = configured.layout
         self._samples = configured.samples
         self._take_model = take_model
-        # The sizes of one round's changes and of a whole copy. A value of the copy takes 4 bytes.
+        # A value of the copy takes 4 bytes. A whole copy is always larger than one round's changes,
+        # so a message's size tells which of the two it is.
         self._changes_bytes = configured.message_bytes
         self._copy_bytes = 4 * configured.values + configured.message_bytes
         # By neighbour: the series and the round of the copy that the learner holds.
@@ -68,9 +69,7 @@ class Copies:
     # This peer's copy.
 
     def on_model_replaced(self) -> None:
-        """Begin a new series, because the earlier copy and its changes no longer belong to the
-        model.
-        """
+        """Begin a new series."""
         self._series = secrets.token_hex(8)
         self._newest_round = 0  # the round of the newest message; 0 before the first
         self._changes: dict[int, Buffer] = {}  # by round, without gaps
@@ -85,8 +84,6 @@ class Copies:
         message = outgoing.message
         is_whole = len(message) == self._copy_bytes
         has_earlier = self._newest_round > 0 or self._is_from_start
-        # Changes continue the series only if they follow its newest round directly. Any other
-        # message begins a new series.
         if has_earlier and round == self._newest_round + 1 and not is_whole:
             self._changes[round] = message
         else:
@@ -125,9 +122,7 @@ class Copies:
         return blob
 
     def on_restarted(self, peer: str) -> None:
-        """Note that a neighbour's learner has restarted, and so has lost its copy of this peer's
-        model.
-        """
+        """Note that a neighbour has lost its copy of this peer's model."""
         self._holders.discard(peer)
 
     async def take(self) -> Blob:
@@ -151,8 +146,7 @@ class Copies:
         """Read from a request which round's copy the neighbour holds: 0 for the initial model, and
         None if it holds no copy of this series.
         """
-        # The stream is "changes SERIES ROUND". The padding keeps a malformed name from raising an
-        # error.
+        # The padding keeps a malformed name from raising an error.
         _, series, round = [*stream.split(" "), "", ""][:3]
         if self._is_from_start and series == self._initial_name:
             return 0
@@ -189,8 +183,6 @@ class Copies:
         # to which the changes of any series may apply.
         if held_round == 0:
             held_series = series if self._initial_name else ""
-        # Changes must have exactly the size of the missing rounds. Anything else must be a whole
-        # copy.
         if series == held_series and offer.size_bytes < self._copy_bytes:
             size_bytes = (offer.version - held_round) * self._changes_bytes
         check_fit(offer, f"{self._layout} {series}", size_bytes)
@@ -203,9 +195,10 @@ class Copies:
     def on_exchanged(self, exchanged: Exchanged, round: int, neighbours: int) -> float:
         """Record that the learner gets a neighbour's whole copy from a background exchange.
 
-        Returns an estimate of the seconds that this connection will need in a round. That is the
-        larger of two transfers: the changes that are missing up to `round`, and one round's changes
-        from all `neighbours`, which share the bandwidth.
+        Returns an estimate of the seconds that this connection will need in a round, from the rate
+        at which the copy arrived. The line must then carry the neighbour's changes of all rounds
+        since that copy, up to `round`, or one round's changes from each of the `neighbours`. The
+        larger of the two counts.
         """
         self._held[exchanged.peer] = _series(exchanged.offer), exchanged.offer.version
         messages = max(neighbours, round - exchanged.offer.version)
@@ -229,5 +222,5 @@ class Copies:
 
 
 def _series(offered: Offer | Received) -> str:
-    """Return the name of the series of changes. It follows the digest in the field `layout`."""
+    """Read the series from the field `layout`, which is "DIGEST SERIES"."""
     return offered.layout.partition(" ")[2]

@@ -27,9 +27,7 @@ log = logging.getLogger("gossipd.train")
 SILENT_DONOR_S = 60.0
 # How often slow transfers are checked.
 CHECK_S = 1.0
-# If b donors may be Byzantine, the last b models get only this much extra time after the others
-# have arrived. If too few models have arrived for a robust average, the extra time is at least as
-# long as the others took.
+# If b donors may be Byzantine, the last b models get this much time after the others have arrived.
 STRAGGLER_S = 5.0
 
 
@@ -47,8 +45,8 @@ class Donation:
     model: Buffer
 
     def weight(self, earlier: int) -> float:
-        """Return this model's weight in the average of the donors' models. `earlier` is the number
-        of rounds in which earlier runs trained it.
+        """Return this model's weight in the donors' average, which grows with its records and its
+        rounds. `earlier` is the number of rounds in which earlier runs trained it.
         """
         return float(max(1, self.samples) * (1 + self.round + earlier))
 
@@ -136,15 +134,13 @@ class ModelDownloads:
             raise Unfit(WRONG_ROUND, f"a model of round {offer.version} of {self._rounds}")
 
     def _update_deadline(self) -> None:
-        """Stop when all models have arrived. Set a short deadline when all missing donors could be
-        Byzantine.
-        """
         missing = len(self._transfers) - len(self._donations)
         if not missing:
             self._scope.cancel()
         elif missing <= self._max_byzantine:
             now = trio.current_time()
-            # In a robust average, the honest models must outnumber the Byzantine ones.
+            # In a robust average, the honest models must outnumber the Byzantine ones. If that is
+            # not yet certain, give the missing models at least as long as the others have taken.
             has_enough = len(self._donations) > 2 * self._max_byzantine
             needed_s = 0.0 if has_enough else now - self._began
             self._scope.deadline = min(self._scope.deadline, now + max(STRAGGLER_S, needed_s))

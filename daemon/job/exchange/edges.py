@@ -18,12 +18,10 @@ One exchange, which A opens:
 Rules kept here:
 - an edge is free again when this peer has a message that contains the last delta over it. Otherwise
   the same difference would be added twice;
-- `at_once` exchanges are open at a time, so that they do not share a slow line. The neighbours are
-  then served in order: a neighbour is refused until this peer has asked all neighbours with which
-  it has exchanged less recently;
-- w is the smaller of the two proposed weights, so it is the same at both sides. If peers are
-  weighted by their records, w times a side's records is the same at both sides
-  (`learner.job.sizes`);
+- at most `at_once` exchanges are open, so that not too many share a slow line. The neighbours then
+  queue: those with which this peer has not exchanged for the longest time come first;
+- w is the smaller of the two proposed weights. If peers are weighted by their records, each side
+  has its own w, and w times the side's records is the same at both (`learner.job.sizes`);
 - a round adds deltas whose weights sum to 1 at most, or it would overshoot the average. When the
   number of neighbours has changed, more exchanges may be complete: the rest is added in the next
   round;
@@ -57,9 +55,8 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-# The stream names under which a message is requested: ASK opens an exchange, and ANSWER requests
-# the message of the neighbour that has opened it. A request for ANSWER never opens or ends an
-# exchange; otherwise two peers could answer each other with new requests for ever.
+# The two streams. A request for ANSWER never opens or ends an exchange; otherwise two peers could
+# answer each other with new requests for ever.
 ASK = "slow"
 ANSWER = "slow answer"
 # How often an open exchange is checked if nothing else happens.
@@ -102,7 +99,6 @@ class Exchanged:
     - `own_message`, `peer_message`: both messages as bytes, float32 [values].
     - `weight`: the agreed weight of their difference.
     - `duration_s`: how long the download of the neighbour's message took.
-    - `offer`: the description of the neighbour's message.
     - `sent`: the round of `own_message`.
     """
 
@@ -208,16 +204,13 @@ class Edges:
         """
         self._added.clear()
         for edge in list(self._open.values()):
-            # The neighbour's message is here, but its `Have` is overdue.
             if edge.peer_message and self._has_stalled(edge):
                 self._give_up(edge)
-        # Ask first the neighbours with which this peer has not exchanged for the longest time.
         self._queue = sorted(
             filter(self._is_free, {*peers, *one_way}),
             key=lambda peer: (self._last_exchange.get(peer, 0), peer),
         )
-        # Start one task for each exchange that may still be opened. The tasks share one iterator,
-        # so no neighbour is asked twice.
+        # The tasks share one iterator, so no neighbour is asked twice.
         peers_to_ask = iter(list(self._queue))
         for _ in range(min(len(self._queue), self._at_once() - len(self._open))):
             self._nursery.start_soon(self._ask_in_order, peers_to_ask, one_way)
@@ -243,8 +236,8 @@ class Edges:
             self._give_up(edge)
 
     def duration_s(self) -> float:
-        """Return the longest duration of the open exchanges. Without open exchanges, use the last
-        exchange with each neighbour; 0 if there was none.
+        """Estimate how long an exchange takes with the slowest neighbour that has one open, or with
+        the slowest of all if none is open. Returns 0 before the first exchange.
         """
         now = trio.current_time()
         for edge in self._open.values():
@@ -263,8 +256,8 @@ class Edges:
         return min(self._alone_s.values(), default=0.0)
 
     async def finish(self) -> tuple[Exchanged, ...]:
-        """At the end of training, wait for the open exchanges while they make progress. Otherwise
-        what slow neighbours have learnt since the last exchange would be lost."""
+        """At the end of training, wait for the open exchanges while they make progress, and return
+        the completed ones. Otherwise what slow neighbours have learnt lately would be lost."""
         while any(not self._has_stalled(edge) for edge in self._open.values()):
             with trio.move_on_after(CHECK_S):
                 await self._local.changed()
@@ -299,8 +292,6 @@ class Edges:
         # this peer would ask itself.
         next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in next_in_queue or peer not in self._queue
-        # Accept a new exchange if there is room for it, the last exchange with this neighbour is
-        # over, and the neighbour is next. Then fetch the neighbour's message in return.
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:
@@ -321,8 +312,7 @@ class Edges:
         if note.over:
             self._end(edge)
         elif note.round == edge.own_message.version:
-            # Take the smaller of the two proposed weights. `_ratio` converts the neighbour's
-            # proposal to this peer's side; it is 1 unless peers are weighted by their records.
+            # `note.share` is the neighbour's proposal, which `_ratio` converts to this peer's side.
             edge.weight = min(edge.proposed_weight, note.share * self._ratio(peer))
             self._complete(edge)
 
@@ -401,7 +391,6 @@ class Edges:
             offer,
             edge.own_message.version,
         )
-        # Mark this exchange as the most recent, which moves the neighbour to the end of the queue.
         self._last_exchange[peer] = 1 + max(self._last_exchange.values(), default=0)
         del self._open[peer]
         self._queue = sorted(self._queue, key=lambda peer: self._last_exchange.get(peer, 0))

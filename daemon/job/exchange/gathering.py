@@ -32,10 +32,8 @@ from daemon.job.state.waiting import (
     straggler_deadline,
 )
 
-# If partners may be Byzantine, a partner that was late in this many successive rounds is not waited
-# for until it is in time again. In every job, the connection to such a partner counts as slow if
-# its transfer then stalls: on a saturated connection, requests wait behind other data, and no
-# transfer begins.
+# If partners may be Byzantine, one that was late in this many successive rounds is not waited for
+# until it is in time again. `_continue_without` uses the same limit in every job.
 LATE_ROUNDS = 3
 # A round waits for a partner whose link is down for at most this fraction of the round's time so
 # far. Otherwise a member could delay all rounds by breaking its links.
@@ -82,7 +80,7 @@ class Gathering:
         return peer in self._slow or self._local.view.is_slow(peer)
 
     def mark_slow(self, peers: Collection[str], number: int) -> None:
-        """Another download has shown in round `number` that these connections are too slow."""
+        """Mark connections that were too slow for another download in round `number`."""
         for peer in peers:
             self._slow.add(peer, number)
 
@@ -139,7 +137,6 @@ class Gathering:
         waiting for.
         """
         began = trio.current_time()
-        # The time at which only as many messages were missing as there may be Byzantine partners.
         others_arrived_at = math.inf
         while True:
             now = trio.current_time()
@@ -148,9 +145,8 @@ class Gathering:
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
-            # There are three reasons to stop waiting. First, the missing partners may all be
-            # Byzantine and delay on purpose. From that moment on they have a deadline; before it
-            # there is none.
+            # The wait has a deadline only from the moment at which all missing partners could be
+            # Byzantine, and delay on purpose.
             if self._max_byzantine and len(missing) <= self._max_byzantine:
                 others_arrived_at = min(others_arrived_at, now)
             deadline = straggler_deadline(began, others_arrived_at, local_s)
@@ -158,8 +154,6 @@ class Gathering:
             max_lost_s = LOST_FRACTION * (now - began + local_s)
             if now >= deadline:
                 break
-            # Second, no missing message can still arrive in time. Third, the partners that could
-            # still send have been without a link for too long (see LOST_FRACTION).
             may_any_arrive = any(
                 self._may_arrive(peer, number, durations_s, began, now)
                 and lost_s[peer] <= max_lost_s
@@ -169,12 +163,11 @@ class Gathering:
                 if pauses and await pauses.wait(partial(self._unannounced, missing, number)):
                     continue
                 break
-            # Record for whose training this peer waits. Then sleep until something changes, or
-            # until the next check; check sooner while a link is down.
             still_training = [
                 peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
             ]
             self._local.progress.waits.wait_for(still_training, now)
+            # While a link is down, check sooner, because `max_lost_s` may be below CHECK_S.
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(deadline, now + min(CHECK_S, soon_s))):
                 await self._local.changed()
@@ -198,11 +191,9 @@ class Gathering:
             return False
         if self._must_ignore(peer, number):
             return False
-        # The partner is still training: wait as long as it is not silent.
+        # The view knows whether the partner is still training. This class also checks for silence.
         if view.may_announce(peer, self._run, number):
             return self.may_announce(peer, number, began)
-        # The partner has announced its message. Wait if it offers the message to this peer, and the
-        # download is running, has not stalled, and is fast enough.
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)
@@ -236,9 +227,9 @@ class Gathering:
         transfer = self._inbox.transfer(peer)
         is_too_slow = False
         is_wanted = not self._must_ignore(peer, number)
-        # Decide whether the connection is to blame, which is possible only if the message was
-        # offered. It is to blame if the download runs but takes too long, or if it has stalled and
-        # the partner has been late for LATE_ROUNDS.
+        # The connection can be to blame only if the message was offered. It is slow if the download
+        # runs but takes too long. A stalled download counts too if the partner is often late: on a
+        # saturated connection, requests wait behind other data, and no transfer begins.
         if transfer is not None and is_wanted and self._local.view.offers(peer, number):
             is_often_late = self._late_rounds[peer] >= LATE_ROUNDS
             if trio.current_time() < transfer.stalls_at():

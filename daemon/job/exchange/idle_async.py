@@ -11,9 +11,8 @@ Rules kept here:
   use up all the job's rounds at once;
 - an active peer gives an idle partner the weight 0 on a complete graph, or when that partner has
   finished;
-- otherwise the active peer adds the weighted difference between the idle partner's message and its
-  own message of their previous exchange. A much slower active peer uses its current message
-  instead, because the idle partner has followed faster peers meanwhile, and lacks no steps.
+- otherwise the active peer computes the delta with its own message of their previous exchange,
+  because both messages then lack the same steps (`weigh`).
 """
 
 from __future__ import annotations
@@ -33,9 +32,8 @@ from learner.job.lags import MAX_COMPARED, capped, heeds_lags
 from learner.job.settings import Job
 from learner.protocol.shared_memory import Payload
 
-# An idle peer's message is one of the idle peer's rounds old. If such a round is shorter than this
-# fraction of this peer's round, the message is nearer to this peer's newest message than to its
-# previous message.
+# If an idle partner's rounds are shorter than this fraction of this peer's, it has followed faster
+# peers meanwhile, and lacks no steps. Its delta then uses this peer's current message, as usual.
 MIN_ROUND_FRACTION = 0.5
 # How often an overdue partner is checked. Its next announcement ends the wait at once.
 CHECK_S = 0.1
@@ -47,7 +45,6 @@ class AsyncLags:
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
-        # This peer's lag.
         self.own = 0
         self.ignored: Collection[str] = ()  # idle partners that get the weight 0
         self._lags: dict[str, int] = {}  # the lag of each partner
@@ -55,7 +52,7 @@ class AsyncLags:
 
     @property
     def is_idle(self) -> bool:
-        """Whether this peer counts as idle: its lag is not 0."""
+        """Whether this peer counts as idle, which it never does in a job that ignores lags."""
         return self.own != 0
 
     def on_model_replaced(self) -> None:
@@ -135,18 +132,16 @@ class AsyncLags:
         for peer in row.weights:
             if peer in self.ignored:
                 weights[peer] = 0.0
-            # This peer is active, and the sender is idle. Its message lacks this peer's newest
-            # steps, so subtract the own message of the previous exchange. The first exchange has no
-            # such message, and gets the weight 0. If the sender's rounds are much shorter than this
-            # peer's, nothing is changed (see MIN_ROUND_FRACTION).
+            # This peer is active, and the sender is idle.
             elif self._lags.get(peer) and not self.is_idle:
                 previous = self._previous.get(peer)
                 self._previous[peer] = own_messages[peer]
-                if previous is None:
+                if previous is None:  # their first exchange
                     weights[peer] = 0.0
                 elif self._local.view.work_s(peer) >= MIN_ROUND_FRACTION * round_s:
                     own_messages[peer] = previous
                     difference_weights[peer] = weights[peer]
+        # These deltas act one round late, so large weights would make the models oscillate.
         weights |= capped(difference_weights, MAX_COMPARED)
         return replace(
             row,

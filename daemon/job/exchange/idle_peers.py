@@ -1,4 +1,4 @@
-"""What a daemon observes and waits for when peers are idle. `learner.job.lags` has the weights."""
+"""Reads the neighbours' lags, and keeps an idle peer in step (see `learner.job.lags`)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def is_complete(local: LocalPeer, number: int) -> bool:
     """
     graph = local.overlay.graph
     learners = graph.learners()
-    # `graph.mixing` returns a peer's partners, and counts rounds from 0.
+    # `graph.mixing` counts rounds from 0.
     return all(
         (peer == graph.me or peer in local.overlay.links)
         and len(graph.mixing(peer, number - 1)) == len(learners) - 1

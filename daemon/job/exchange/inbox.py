@@ -132,15 +132,16 @@ class Gathered:
     unweighted_deltas: tuple[Buffer, ...] = ()
     # The neighbours of whose models the learner has to keep copies (`copies`).
     copies: tuple[str, ...] = ()
-    exchanged: tuple[str, ...] = ()  # peers whose exchanges over several rounds were just added
+    exchanged: tuple[str, ...] = ()  # peers whose background exchanges were just added
     # The peers whose updates are in a secure sum, and so are not in `received`.
     summed: tuple[str, ...] = ()
-    # The wait for a paused partner, or for a sum group. It is no time of the round.
+    # The wait for a paused partner or a sum group, which does not count as the round's time.
     idle_s: float = 0.0
-    sits_out: bool = False  # see `learner.job.agreement`
+    sits_out: bool = False  # true if this peer lacks the joint model, and so exchanges nothing
     # The plan of this exchange; None if it is the same as without a plan.
     plan: ExchangePlan | None = None
-    scaling: Scaling = field(default_factory=Scaling)  # of the steps, as the partners have agreed
+    # By how much the partners have agreed to shorten their steps (`learner.job.damping`).
+    scaling: Scaling = field(default_factory=Scaling)
 
     @property
     def models(self) -> int:
@@ -197,7 +198,6 @@ class Inbox:
         longer needed.
         """
         request = self._request(peer, version, stream)
-        # This is the first announcement of that round. Older messages are no longer needed.
         if request is not None and not request.is_announced:
             request.is_announced = True
             incoming = self._from[peer]
@@ -279,15 +279,10 @@ class Inbox:
         return request
 
     async def _fetch(self, peer: str, incoming: Incoming, request: Request) -> None:
-        """Fetch one requested message. A request that was made ahead may fail without harm: it is
-        made again once the message is announced."""
         version = request.version
         stream = request.stream
 
         def fits(offer: Offer) -> None:
-            """Raise Unfit if the offered message cannot be used. Otherwise start timing its
-            transfer.
-            """
             self._check(stream, offer)
             if offer.version != version:
                 raise Unfit(WRONG_ROUND, f"round {offer.version} offered for round {version}")
@@ -307,10 +302,9 @@ class Inbox:
                 except FetchFailed as error:
                     if incoming.requests.get(version) is not request:  # cancelled just now
                         return
-                    # Three cases. An unfit message, or a failure of a request that was made after
-                    # the announcement, is final. A failed request ahead is dropped if the message
-                    # is still not announced; `pull` makes a new one later. If it was announced
-                    # meanwhile, the loop tries again.
+                    # The failure is final unless the request was made ahead and nothing was unfit.
+                    # Such a request is made again: by this loop if the message has been announced
+                    # meanwhile, and otherwise by `pull`.
                     if isinstance(error, Unfit) or not ahead:
                         self._on_failed(peer, version, error)
                     elif not request.is_announced:
@@ -322,7 +316,6 @@ class Inbox:
                         self._changed()
 
     def _on_failed(self, peer: str, version: int, error: FetchFailed) -> None:
-        """Give a message up, count it against its sender if it was unfit, and wake the round."""
         log.info("round %d of %s not received: %s", version, short(peer), error)
         self.give_up(peer, version)
         if isinstance(error, Unfit):

@@ -52,12 +52,11 @@ class Setup:
     run: str
     job: Job
     configured: Configured  # the learner's reply to Configure
-    # Copies the current model from the learner.
     take_model: TakeModel
-    # Returns whether the run compresses its exchanges by a plan (`planner`). The leader may
-    # announce that after the run has begun.
+    # The next three are functions, because the leader may announce them after the run has begun:
+    # whether the run has a plan, whether a small network mixes on the complete graph, and whether
+    # steps may be shortened (`learner.job.damping`).
     has_plan: Callable[[], bool] = lambda: False
-    # The same for whether a small network mixes all with all, and whether steps may be scaled.
     mixes_with_all: Callable[[], bool] = lambda: False
     scales_steps: Callable[[], bool] = lambda: False
 
@@ -67,8 +66,7 @@ class Trained:
     """The result of a round's local training."""
 
     round: int
-    # None in async jobs, where the message is made after the mixing, and if it stays in the
-    # learner.
+    # None if the message stays in the learner. Also None in async jobs, which make it after mixing.
     message: Outgoing | None
     # The duration of the local training.
     local_s: float
@@ -139,7 +137,8 @@ class PlansTurns(Protocol):
         """Whether a partner that has this peer's joint model has begun the next turn."""
 
     def doubts(self, peer: str) -> bool:
-        """Whether this neighbour alone is no reason to jump to its round."""
+        """Whether the round that this neighbour reports is implausible. This peer then jumps to
+        that round only together with another neighbour's report."""
 
     async def encode(self, done: LocalDone, message: Buffer) -> Buffer:
         """Return the message to send, from the learner's reply to the turn. Raises LearnerFailed,
@@ -186,14 +185,13 @@ class Exchange(Protocol):
     def peers_to_follow(self) -> tuple[str, ...]:
         """Return the neighbours whose model this peer has to take before its next round.
 
-        Only an exchange that knows more than their round numbers returns any, so they may be in
-        this peer's round. The exchange calls `LocalPeer.touch` when such peers appear, also in a
-        pause and after the last round."""
+        Neighbours that are simply in a later round need not be listed. This is for an exchange
+        that has other evidence of an outdated model, so the neighbours may even be in this peer's
+        round. The exchange calls `LocalPeer.touch` when such peers appear, also in a pause and
+        after the last round."""
 
     def on_not_given(self, peer: str) -> None:
-        """Record that one of the `peers_to_follow` did not give a usable model, and leave it out of
-        `peers_to_follow` for a while.
-        """
+        """Leave a peer out of `peers_to_follow` for a while, because it gave no usable model."""
 
     # The steps. Each may raise LearnerFailed or LearnerDied.
 

@@ -1,4 +1,7 @@
-"""Moves the joint state from a holder to an entrant (`learner.job.agreement`)."""
+"""Moves the joint state from a holder to an entrant (`learner.job.agreement`).
+
+The *joint state* is the joint model with the algorithm's history (`learner.exchange.joint_state`).
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-MAX_MODELS = 2  # a joint state has the bytes of 1.5 models, and some samples
+# A joint state has the bytes of 1.5 models, and a few sampled values of other vectors.
+MAX_MODELS = 2
 MAX_SAMPLES_BYTES = 1 << 20
 
 
@@ -42,7 +46,8 @@ class JointStates:
         """Return the state before exchange `number`. Raises FetchFailed."""
         setup = self._setup
         try:
-            # A command that is cancelled with its request would kill the learner.
+            # Cancelling a command kills the learner, and the neighbour can cancel its request. So
+            # the command runs in a task of its own.
             _, state = await run_in(
                 setup.nursery, lambda: setup.learner.call(GiveJointState(digest), JointStateMoved)
             )
@@ -69,7 +74,8 @@ class JointStates:
         return False
 
     async def _download(self, holder: str, number: int) -> Buffer:
-        """Raises FetchFailed, trio.TooSlowError."""
+        """Return a holder's state. Raises FetchFailed if the holder offers none, and
+        trio.TooSlowError if the bytes come too slowly."""
         offered_at = math.inf
 
         def check(offer: Offer) -> None:
@@ -79,6 +85,7 @@ class JointStates:
             offered_at = min(offered_at, trio.current_time())
 
         def progress(received: int, size: int) -> None:
+            # Give up when the download is JUDGED_AFTER_S behind one at the minimum rate.
             due_at = offered_at + JUDGED_AFTER_S + received / self._min_rate
             scope.deadline = min(due_at, trio.current_time() + SILENT_DONOR_S)
 

@@ -9,8 +9,8 @@ Rules kept here:
 - before a partner's first message, the rate is measured with a *probe*, a download of zeros.
   Measuring with a whole model could take longer than a hundred training steps;
 - a rate-limited line lets a short *burst* of data pass at once, so small messages can make it look
-  fast. If a whole message has then shown that the line is slow, a number of bursts are ignored.
-  That number doubles each time this happens.
+  fast. If a whole message then shows that the line is slow, the next transfers that look like
+  bursts are not recorded. Their number doubles each time this happens.
 """
 
 from __future__ import annotations
@@ -30,8 +30,8 @@ from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Offer
 
 PROBE = "probe"  # a probe is requested under the stream name "probe SIZE", with its size in bytes
-STATE = "state"  # the stream of `joint_states`; a version is the number of an exchange
-# What a plan adds to a job.
+STATE = "state"  # the stream of `joint_states`
+# The messages that a job with a plan sends in addition.
 PLANNING = AllowedMessages(streams=(PROBE, STATE), notes=(Conditions,))
 KEPT = 3  # the number of transfers whose median is the rate
 # The first probe has FIRST_PROBE_BYTES. Each further probe is GROWTH times as large, until a probe
@@ -43,16 +43,17 @@ GROWTH = 4
 PROBE_S = 0.25
 MAX_PROBE_S = 5.0
 SHORTEST_S = 1e-4  # the lower limit of a duration, because a clock may not tick during a transfer
-FIRST_IGNORED_BURSTS = 20  # a guess; it doubles each time that bursts have given a wrong rate
+FIRST_IGNORED_BURSTS = 20  # a guess
 
 
 @dataclass(slots=True)
 class _Line:
-    """The measurements for one partner."""
+    """The measurements for one partner. After each whole message, the first `ignored_bursts` bursts
+    are left out of `rates`, and later ones are recorded."""
 
     rates: deque[float]
     bursts: int = 0  # the number of bursts since the last whole message
-    ignored_bursts: int = 0  # how many of these bursts are ignored
+    ignored_bursts: int = 0
 
 
 class LineRates:
@@ -79,8 +80,7 @@ class LineRates:
         # A short transfer that is faster than the known rate may only have used the line's burst.
         is_burst = duration_s < PROBE_S and rate > known_rate
         if is_whole:
-            # A whole message shows the true rate. If bursts have counted towards the known rate,
-            # and it is more than twice the true rate, ignore more of them from now on.
+            # A whole message shows the true rate, and so whether recorded bursts have misled.
             have_bursts_counted = line.bursts > line.ignored_bursts
             if have_bursts_counted and 2 * rate < known_rate:
                 line.ignored_bursts = 2 * line.ignored_bursts or FIRST_IGNORED_BURSTS

@@ -32,7 +32,8 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
     """Estimate the line's time from transfers that may have overlapped; 0 if nothing arrived.
 
     Divide each transfer's duration by the number of messages that all transfers together carried
-    meanwhile. The smallest result counts.
+    meanwhile. The smallest result counts. For example, three messages that arrive side by side
+    in 6 s give 2 s.
     """
     # The rate of each transfer, in messages per second. A transfer has received `fraction` of its
     # message between the times `began_s` and `progress_s`.
@@ -53,7 +54,6 @@ def line_time_s(transfers: Iterable[Transfer]) -> float:
 
 
 def _simultaneous_s(one: Transfer, other: Transfer) -> float:
-    """Return for how long two transfers were both receiving."""
     return max(0, min(one.progress_s, other.progress_s) - max(one.began_s, other.began_s))
 
 
@@ -88,7 +88,7 @@ class LineSpeeds:
                 del self._announced_s[peer], self._ages[peer]
 
     def on_announced(self, peer: str, time_s: float) -> None:
-        """Record the time of a neighbour's line, which comes with each announcement of a round."""
+        """Record the time that comes with a neighbour's announcement, unless it is unknown (0)."""
         if time_s:
             self._announced_s[peer] = time_s
             self._ages[peer] = 0

@@ -1,4 +1,4 @@
-"""Gives a small network the links and the graph with which all members mix with all."""
+"""Links all members of a small network with each other, and lets them mix on the complete graph."""
 
 from __future__ import annotations
 
@@ -42,8 +42,12 @@ def unlinked(local: LocalPeer) -> set[str]:
 
 
 async def await_first_links(local: LocalPeer) -> None:
-    """Wait for the missing links. Without them, whole models would fill the lines over which they
-    have to be opened. A member is awaited in vain only once."""
+    """Before a run's first round, wait for the missing links to the other members.
+
+    Without all links, a plan cannot compress. Whole models would then fill the lines, and hold up
+    the opening of those links. A member whose link was already missing at the start of the last run
+    is not awaited.
+    """
     me = local.name_of(local.overlay.my_id)
     with local.doing(None) as status, trio.move_on_after(FIRST_LINKS_S):
         while not local.pause and (missing := unlinked(local) - local.never_linked):
@@ -57,7 +61,8 @@ async def await_first_links(local: LocalPeer) -> None:
 
 
 def choose_graph(local: LocalPeer, job: Job) -> None:
-    """Mix all with all while the network is small, unless a member's release would not."""
+    """Choose the complete graph while the network is small. The job's own topology stays if a
+    neighbour's release is too old to make the same choice."""
     overlay = local.overlay
     learners = overlay.graph.learners()
     name = job.gossip.topology

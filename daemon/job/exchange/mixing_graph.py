@@ -60,7 +60,7 @@ def weighted_rows(rows: Rows, rule: str) -> list[dict[int, float]]:
     `rows`.
     """
     index = {peer: number for number, peer in enumerate(rows)}
-    # For each peer: in how many rows it appears, that is, how many peers mix its model.
+    # For each peer: how many peers mix its model.
     out_degrees = Counter(other for row in rows.values() for other in row)
     weighted = []
     for row in rows.values():

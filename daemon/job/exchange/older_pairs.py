@@ -1,9 +1,9 @@
 """Trains AD-PSGD (asynchronous pairwise averaging) with neighbours of protocol version 12 or 13.
 
-In those versions, a peer fetches the model x_j of one random neighbour, as it was after that
-neighbour's last mixing, and moves its own model x_i to the average. The neighbour fetches the
-opposite delta, (x_i − x_j) / 2, and adds it at its next mixing. This peer plays only the
-neighbour's role. Peers of later versions use `edges`.
+Such a neighbour fetches this peer's model x_own, as it was after the last mixing, and moves its own
+model x_other to the average of the two. This peer then fetches the *opposite delta*,
+(x_other − x_own) / 2, and adds it at its next mixing. This peer never begins such an exchange.
+Peers of later versions use `edges`.
 
 Rules kept here:
 - a model is given to one neighbour between two mixings. With several, the sum of the opposite
@@ -29,8 +29,7 @@ from overlay.wire.messages import Offer
 
 log = logging.getLogger("gossipd.train")
 
-# The stream names under which the two payloads are fetched: a model for averaging, and the opposite
-# delta for the peer that gave the model.
+# The names of the two streams.
 MODEL_TO_AVERAGE = "lend"
 OPPOSITE_DELTA = "owed"
 MAX_DELTAS = 8
@@ -75,8 +74,6 @@ class OlderPairs:
         return deltas
 
     async def _fetch_delta(self, peer: str, round: int) -> None:
-        """Fetch a neighbour's opposite delta, and keep it for the next mixing."""
-
         def check(offer: Offer) -> None:
             check_fit(offer, self._configured.layout, self._configured.message_bytes)
 

@@ -2,9 +2,9 @@
 
 Rules kept here:
 - two rounds are kept, because neighbours in a sync job are at most one round apart. More are kept
-  if the mixing graph changes (`neighbours.tolerated_lead`). To save memory, the oldest message is
-  freed before the next message is made, if all its receivers have passed its round. A message that
-  all receivers have confirmed is freed at once;
+  if the mixing graph changes (`neighbours.tolerated_lead`). To save memory, a message is freed
+  earlier if all its receivers have confirmed it, and the oldest one if they have completed its
+  round;
 - a neighbour that requests a message ahead gets it only if this peer chooses it as a partner in
   that round;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
@@ -123,7 +123,7 @@ class Outbox:
         self._newest_round = NEWEST  # the newest round, even after its message has been freed
         self._lies: dict[int, dict[str, Blob]] = {}  # forged messages, by round and neighbour
         self._model: Blob | None = None
-        # What `_model` is a copy of: ((completed rounds, whether the run had ended), fragment).
+        # The `moment` and the `fragment` for which `_newest_model` has made that copy.
         self._model_of = (0, False), 0
         # True if the newest message was freed, or no longer belongs to the model.
         self._is_outdated = False
@@ -137,7 +137,8 @@ class Outbox:
         self._newest_round = max(self._messages)
         self._is_outdated = False
         self._model = None
-        # Count rounds and not messages, because a turn may span many rounds.
+        # Free the messages of rounds that are too old, but keep the last two: a turn may span many
+        # rounds, and has only one message.
         for old in sorted(self._messages)[:-2]:
             if old <= self._newest_round - self._rounds_kept():
                 del self._messages[old], self._lies[old]
@@ -180,7 +181,7 @@ class Outbox:
         return self._round(peer, NEWEST) if self._messages and not self._is_outdated else None
 
     def on_model_replaced(self) -> None:
-        """Mark the last message as outdated, because this peer's model was replaced."""
+        """Mark the last message as outdated, and drop the copy of the model."""
         self._is_outdated = True
         self._model = None
 

@@ -1,7 +1,8 @@
-"""Measures this peer's times for the plan, and what its turns prove about all members' times.
+"""Measures this peer's times for the plan, and the limits that its turns set for all members.
 
-A turn includes the wait for all partners, so none of them can have been slower than that turn. A
-`Witness` holds such bounds (`learner.job.member_state`).
+A turn includes the wait for all partners. So if a turn took 10 s, no partner's steps or transfer
+can have taken longer. A `Witness` holds such limits. The members use them to detect a partner that
+reports an invented slowness (`learner.job.member_state`).
 """
 
 from __future__ import annotations
@@ -20,13 +21,14 @@ class OwnTimes:
     """The recent times of one run, in seconds."""
 
     def __init__(self) -> None:
-        self._steps_s: deque[float] = deque(maxlen=KEPT)  # for each round
+        self._steps_s: deque[float] = deque(maxlen=KEPT)  # the time of one round's steps
         self._work = WorkTime()  # for compressed messages
         self._whole_work = WorkTime()
         self._turns: deque[Witness] = deque(maxlen=KEPT)
 
     def on_steps(self, done: LocalDone, span: int) -> None:
-        """Record a turn's steps. A script that has ended takes no time any more."""
+        """Record the steps of a turn with `span` rounds. Forget them all if the script has
+        ended."""
         if done.steps:
             self._steps_s.append((done.step_s * done.steps or done.seconds) / span)
         elif done.ended:
@@ -42,19 +44,20 @@ class OwnTimes:
             self._work.on_unused()
 
     def on_turn(self, seconds: float, smallest_bytes: int) -> None:
-        """Record a turn with its exchange, and the size of the smallest message in that."""
+        """Record a turn with its exchange, and the size of the exchange's smallest message."""
         self._turns.append(Witness(seconds, smallest_bytes / max(seconds, SHORTEST_S)))
 
     def witness(self, turn_s: float) -> Witness:
-        """Sum up the recent turns, and the current one, which has lasted `turn_s` so far."""
+        """Return the longest time and the lowest rate of the recent turns. The current turn has
+        lasted `turn_s` so far."""
         return Witness(
             max([turn_s, *self._steps_s, *(turn.max_s for turn in self._turns)]),
             min((turn.min_rate for turn in self._turns), default=0.0),
         )
 
     def within(self, witness: Witness) -> Owner:
-        """Return the times for the plan. One that is older than the witness must not look like a
-        fault to the partners."""
+        """Return the times for the plan, with the work times capped by `witness`. A work time may
+        stem from an older and slower turn, and the partners would then take it as invented."""
         return Owner(
             median_low(self._steps_s or [0.0]),
             min(self._work.seconds, witness.max_s),

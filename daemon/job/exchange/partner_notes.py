@@ -1,4 +1,7 @@
-"""Keeps the partners' `Conditions`, and ignores those whose round is impossible."""
+"""Keeps the partners' `Conditions`, and ignores those whose round is impossible.
+
+A note's `round` is the last round of its sender's turn, which is also the number of the exchange.
+"""
 
 from __future__ import annotations
 
@@ -25,10 +28,10 @@ class PartnerNotes:
         self._rounds = rounds
         self.newest: dict[str, Conditions] = {}
         self.impossible: set[str] = set()  # the senders whose newest note is ignored
-        # The notes of members that are lost, or have gone on. They still count for their exchange,
-        # because some partners may have planned it with them.
+        # Notes whose senders are gone, or have sent one for a later exchange. They still count for
+        # their own exchange, because other partners may have planned it with them.
         self._earlier: dict[str, Conditions] = {}
-        # The members that have sent a note since their daemon's start, also over an earlier link.
+        # The members that are known to plan: they have sent a note since their last restart.
         self.with_plan: set[str] = set()
         self._recent_senders: set[str] = set()
         for peer in local.view.states():
@@ -61,23 +64,25 @@ class PartnerNotes:
         return senders
 
     def _is_possible(self, peer: str, note: Conditions) -> bool:
-        """Whether the note's turn follows the last round that its sender has announced or reported.
-        The view counts an announced round only when the next one is announced."""
+        """Whether the note's exchange is at most one turn after its sender's completed rounds."""
+        # The view may be one round behind, because it takes an announced round as completed only
+        # when the next one is announced. Hence the + 1.
         completed = self._local.view.round_of(peer)
         return completed <= note.round <= min(self._rounds, completed + 1 + note.span)
 
     def forget(self, peer: str) -> None:
-        """A neighbour is gone, or has restarted."""
+        """Stop expecting a neighbour that is gone or has restarted. `of_exchange` keeps its
+        note."""
         self.impossible.discard(peer)
         if note := self.newest.pop(peer, None):
             self._earlier[peer] = note
 
     def end_turn(self, number: int) -> None:
-        """Exchange `number` is over."""
+        """Drop the `_earlier` notes of the exchanges up to `number`, which are over."""
         self._earlier = {peer: note for peer, note in self._earlier.items() if note.round > number}
 
     def exchange_of(self, peer: str) -> int:
-        """Return the exchange for which a neighbour heads; 0 if that is not known."""
+        """Return the number of a neighbour's next exchange; 0 if that is not known."""
         return self.newest[peer].round if peer in self.newest else 0
 
     def of_exchange(self, number: int) -> dict[str, Conditions]:
@@ -89,7 +94,8 @@ class PartnerNotes:
         }
 
     def most_common(self, partners: Iterable[str], *, from_round: int) -> Conditions | None:
-        """Return a note for the coming exchange for which most of these partners head."""
+        """Return a note of the exchange that most of these partners have next, from `from_round`
+        on. In a tie, the later exchange wins."""
         notes = [self.newest[peer] for peer in partners if self.exchange_of(peer) >= from_round]
         counts = Counter(note.round for note in notes)
         return max(notes, key=lambda note: (counts[note.round], note.round), default=None)
@@ -123,8 +129,11 @@ def state_in(note: Conditions, members: Collection[str]) -> MemberState:
 def unlinked_pairs(
     notes: Mapping[str, Conditions], *, me: str, unlinked: Collection[str]
 ) -> list[tuple[str, str]]:
-    """Return the pairs of members that both train, and have no link. This peer has none to the
-    members `unlinked`; they train if a partner says so."""
+    """Return the pairs of members that both train, but have no link to each other.
+
+    `unlinked` are the members to which this peer has no link. It has no notes from them, so they
+    count as training if another member's note names them as a partner.
+    """
     training = {name for note in notes.values() for name in note.partners}
     pairs = [(me, peer) for peer in sorted(unlinked) if short(peer) in training]
     for first, second in combinations(sorted(notes.keys() - {me}), 2):

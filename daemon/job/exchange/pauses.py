@@ -26,7 +26,7 @@ class Pauses:
         self.begin_turn()
 
     def begin_turn(self) -> None:
-        """Each turn waits in vain at most once for a partner."""
+        """Start anew. Within one turn, a partner that was awaited in vain is not awaited again."""
         self.waited_s = 0.0
         self._given_up: set[str] = set()
 

@@ -7,8 +7,8 @@ number of its turn's last round. For example, a turn with span 4 that begins wit
 exchange 12. In a large network, or one with a named topology, the same happens among neighbours.
 
 Rules kept here:
-- the plan costs no wait of its own, except for the partners' notes. A note is sent when a turn
-  begins. If the reference's digest is not known yet then, the note is sent after the turn's steps;
+- a note is sent when a turn begins, so that it travels during the steps. If the joint model's
+  digest is not known yet then, the note is sent after the steps;
 - only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
 - a member that is out of step, as after a join, ends its turn with the others' next exchange. If it
   lacks their joint model, it becomes an entrant;
@@ -109,8 +109,9 @@ class Planner:
         self._own_conditions: Conditions | None = None  # as they were sent last
         self._mixed_with: Collection[str] = ()  # in the last exchange
         self._turn_began = 0.0
-        # A model that was fetched in a run's course is outdated. Several joiners with that model
-        # must not outvote the members that have trained on, so it gets no digest.
+        # True if the model was copied from a neighbour after the run's start, and so is outdated
+        # already. It then gets no digest. Otherwise several joiners with the same copy could
+        # outvote the members that have trained on, and become the holders.
         self._is_copied = False
         # The digest of the joint model: '' if there is none, None while only the learner knows it.
         self._reference_digest: str | None = None
@@ -118,7 +119,8 @@ class Planner:
         self._copy_names: Mapping[str, str] = {}
         self._follows_plan = False  # whether the learner can take turns with a span and an overlap
         self._encode_s = 0.0  # of the last message
-        self._has_kernels: bool | None = None  # None until they are first needed
+        # Whether the learner can load the kernels that compress; None until they are first needed.
+        self._has_kernels: bool | None = None
 
     @property
     def warning(self) -> Message:
@@ -158,11 +160,14 @@ class Planner:
 
     def doubts(self, peer: str) -> bool:
         """See `PlansTurns`."""
+        # A member of the last exchange was in step with this peer and with the other partners. So
+        # it alone cannot be far ahead now.
         has_just_mixed = self._is_with_all and peer in self._mixed_with
         return peer in self._notes.impossible or (has_just_mixed and len(self._mixed_with) > 1)
 
     def is_ahead(self, peer: str) -> bool:
-        """Whether a partner may head for a later exchange, and then will not announce this one."""
+        """Whether a partner will not announce this exchange: its note names a later one, or an
+        impossible one."""
         is_later = self._notes.exchange_of(peer) > self.exchange_round
         return self.turn.is_planned and (is_later or peer in self._notes.impossible)
 
@@ -251,9 +256,7 @@ class Planner:
             self.begin_anew()
             return
 
-        # Step 3: begin the turn, but do not let it reach beyond the run's last round. Measure the
-        # lines, and send the conditions now if the reference is known, so that they travel during
-        # training.
+        # Step 3: begin the turn. A peer that was not in the last exchange adopts the others' turn.
         if not self._mixed_with and self._is_with_all and self._workload.can_span:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
@@ -308,11 +311,10 @@ class Planner:
         if agreement and decision.sits_out:  # stay in step with the holders
             await self._gathering.await_announcements(agreement.holders, self.exchange_round)
 
-        # The form must say what was really encoded.
         is_last = self.exchange_round == self._last_round
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, me)
         encoded, message = await self._setup.learner.call(command, Encoded)
-        self.decision = replace(decision, form=encoded.form)
+        self.decision = replace(decision, form=encoded.form)  # the form that was really encoded
         self._encode_s = encoded.seconds
         self._reference_digest = None  # the mixing will change the joint model
         return message
@@ -376,8 +378,9 @@ class Planner:
         return self._local.progress.ending.last_round or self._job.training.rounds
 
     def _partners(self) -> list[str]:
-        """List the members that are near enough to plan with. One that sits out may be a turn
-        behind, and its last announcement another turn."""
+        """List the members whose rounds are near enough to plan with."""
+        # A member that lacks the joint model may be one turn behind, and this peer's view of its
+        # round may be another turn old. So the limit is wider with a joint model.
         return self._training_within(2 * self.lead + 1 if self._is_with_all else self.lead)
 
     def _training_within(self, lead: float) -> list[str]:
@@ -393,12 +396,10 @@ class Planner:
         return sorted(unlinked(self._local)) if self._is_with_all else []
 
     def _all_speak(self, version: int) -> bool:
-        """Whether all partners have this version of the protocol."""
         overlay = self._local.overlay
         return all(overlay.version_of(peer) >= version for peer in self._partners())
 
     def _publish_conditions(self, reference_digest: str) -> None:
-        """Build this peer's conditions for this exchange, and send them to all neighbours."""
         me = self._local.overlay.my_id
         partners = self._partners()
         witness = self._times.witness(trio.current_time() - self._turn_began)
@@ -482,14 +483,17 @@ class Planner:
         return [peer for peer in possible if notes.exchange_of(peer) < self.exchange_round]
 
     def _notes_to_plan_with(self, partners: Collection[str]) -> dict[str, Conditions]:
-        """Members with a joint model must all plan from the same notes, whenever each decides. So a
-        partner of the last exchange counts even if it has stopped during this turn."""
+        """Return the notes for this exchange, from `partners` and from the last exchange's members.
+
+        All members must plan from the same notes, although they decide at different moments. So a
+        member's note counts even if that member has stopped during this turn.
+        """
         members = {*partners, *self._sharing}
         notes = self._notes.of_exchange(self.exchange_round)
         return {peer: note for peer, note in notes.items() if peer in members}
 
     def _decide(self, notes: dict[str, Conditions]) -> Decision:
-        """Decide on this exchange and the next turn, from the partners' conditions."""
+        """Decide on this exchange and the next turn, and update the warning about troubles."""
         assert self._own_conditions is not None
         local = self._local
         me = local.overlay.my_id

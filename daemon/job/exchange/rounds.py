@@ -86,9 +86,9 @@ MERGING = AllowedMessages(streams=("merge",), notes=(MergeStep, Fetched), topics
 class RoundExchange:
     """The `Exchange` of sync jobs."""
 
-    lockstep: ClassVar[bool] = True  # neighbours are in the same round
-    is_all_or_nothing: ClassVar[bool] = False  # each peer has its own model
-    # The streams and notes that this exchange uses. A plan adds `PLANNING`.
+    lockstep: ClassVar[bool] = True
+    is_all_or_nothing: ClassVar[bool] = False
+    # A plan adds `PLANNING`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )
@@ -105,21 +105,17 @@ class RoundExchange:
         self._slow = SlowConnections()
         # The peers whose background exchanges were added before this round.
         self._exchanged: tuple[str, ...] = ()
-        self.epoch = 0  # a digest of the participating peers
+        self.epoch = 0
         # The last note of each kind that was sent to each neighbour, to be repeated on a new link.
         self._last_notes: defaultdict[str, dict[type, Announce | Passed]] = defaultdict(dict)
         # The last announcement, in its form for neighbours that are not partners, and the
         # neighbours that have got any announcement of that round.
         self._announced: Announce | None = None
         self._announced_to: set[str] = set()
-        # For each recent round: the neighbours that are to fetch this peer's message.
         self._receivers = Receivers()
-        # Adjusts the mixing weights to idle peers.
         self._lags = Lags(job)
         self._scales_steps = setup.scales_steps
         self._scaling = damping.Scaling()  # as it is announced in this round
-        # `_inbox` downloads the partners' messages, `_gathering` decides how long to wait for them,
-        # and `_outbox` keeps this peer's messages for the partners to fetch.
         self._inbox = Inbox(
             local.overlay,
             setup.nursery,
@@ -143,14 +139,12 @@ class RoundExchange:
             take_model=setup.take_model,
             rounds=lambda: self.lead + 1,
         )
-        # With `gossip.wire` topk or sparse, messages hold only the changes of a model's copy.
         self._messages: WholeMessages | Copies = (
             Copies(configured, setup.take_model, self._outbox)
             if job.gossip.sends_changes
             else WholeMessages(configured, self._outbox)
         )
         self.planner = Planner(setup, self._gathering)
-        # Runs the background exchanges; `_edges` holds those that are open.
         self._background = SlowExchanges(
             setup,
             inbox=self._inbox,
@@ -232,12 +226,9 @@ class RoundExchange:
             return self.planner.rates.provide(want.stream)
         if want.stream == STATE:
             return await self.planner.give_state(peer, want.version)
-        # These two streams belong to background exchanges.
         if want.stream in (ASK, ANSWER):
             self._check_partner(peer, self._local.overlay.graph.learners())
             return await self._background.provide(peer, want.stream)
-        # The request was sent before the message existed. Hold it until this peer has announced
-        # that round.
         if want.ahead:
             await self._receivers.wait_for(peer, want.version)
         if want.stream == STREAM:
@@ -279,8 +270,7 @@ class RoundExchange:
         oldest = number - self.lead - 1
         if all(view.round_of(peer) >= oldest for peer in self._receivers.of(oldest)):
             self._outbox.release(oldest)
-        # Step 5: compare the participating peers with those of the last round. The epoch is 0
-        # before the first round, which does not count as a change.
+        # Step 5: update the epoch. It is 0 before the first round, which is no change.
         previous_epoch = self.epoch
         self.epoch = participants(self._local.overlay)
         return previous_epoch not in (0, self.epoch)
@@ -408,8 +398,7 @@ class RoundExchange:
         weighs_by_records = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs_by_records else 0.0)
         self._ask_early(number, partners)
-        # Step 2: wait for the partners' messages. `early_s` is how long most partners have already
-        # waited for this peer.
+        # Step 2: wait for the partners' messages.
         began = trio.current_time()
         view = self._local.view
         early_s = view.early_s(partners, number, began)
@@ -435,7 +424,6 @@ class RoundExchange:
         # Step 4: compute the mixing weights.
         notes = {peer: view.announced(peer, number) for peer in received}
         if weighs_by_records:
-            # `around` is the number of training records at a partner and at its partners.
             around = {peer: note.around if note else 0.0 for peer, note in notes.items()}
             own_weight, weights = sizes.weights(partners, row, around)
         else:
@@ -478,8 +466,9 @@ class RoundExchange:
             self._messages.check(stream, offer)
 
     def _ask_early(self, number: int, partners: Sequence[str]) -> None:
-        """Request the small messages of the round after `number`, if it has an exchange. A link
-        serves two requests of a stream at a time only for successive rounds."""
+        """Request the next round's messages already, if they are small (see EARLY_BYTES)."""
+        # This needs a next turn of one round: a link serves two requests of one stream at a time
+        # only if they are for successive rounds.
         is_next = number < self._job.training.rounds and self.planner.decision.next_turn.span == 1
         if is_next and self._configured.message_bytes <= EARLY_BYTES:
             self._ask(number + 1, mixing=partners)
@@ -507,17 +496,17 @@ class RoundExchange:
         return "push" if self._job.traits.pushes else self._job.gossip.mixing
 
     def _find_partners(self, number: int) -> tuple[Row, tuple[str, ...], tuple[str, ...]]:
-        """Return this peer's row of the mixing matrix, the partners whose messages it mixes, and
-        the partners that mix its message. The two lists are equal unless the graph is directed.
+        """Return this peer's row of the mixing matrix, the senders whose messages it mixes, and the
+        receivers that mix its message. The two lists are equal unless the graph is directed.
         """
         overlay = self._local.overlay
         view = self._local.view
         own_state = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
-        # The neighbours that this peer did not choose as partners in its last announcement. The
-        # view takes such a neighbour back if it is just one round too far behind and still chooses
-        # this peer. It does not notice that it is behind, so the two could stay apart for ever.
+        # A neighbour that is just one round too far behind does not notice that, and so does not
+        # catch up. If this peer kept leaving it out, the two could stay apart for ever. So the view
+        # takes back a neighbour that was left out last time, if it still chooses this peer.
         left_out = [
             peer
             for peer, notes in self._last_notes.items()
@@ -531,7 +520,8 @@ class RoundExchange:
                 senders,
                 view.partners(own_state, receivers & linked, lead=self.lead, left_out=left_out),
             )
-        # Partners on slow lines took no part in the decision, and exchange in the background.
+        # The plan has chosen the partners, in place of the graph. Members on slow lines took no
+        # part in that decision. They are added, so that they can exchange in the background.
         slow = (
             filter(self._gathering.is_slow, senders) if isinstance(decision.form, JointForm) else ()
         )

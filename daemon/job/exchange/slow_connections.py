@@ -20,8 +20,7 @@ class Connection:
     is_slow: bool = False  # False while it is tried again
     # The number of rounds between two tries. `add` doubles it before its first use.
     retry_after: int = RETRY_ROUNDS // 2
-    # The round of the next try.
-    retry_at: int = 0
+    retry_at: int = 0  # a round's number
 
 
 class SlowConnections:
@@ -36,9 +35,7 @@ class SlowConnections:
         return self.is_own_slow or (peer in self._connections and self._connections[peer].is_slow)
 
     def add(self, peer: str, number: int) -> None:
-        """Mark a connection as slow, because its transfer took too long in round `number`, and
-        schedule the next try.
-        """
+        """Mark a connection as slow in round `number`, and schedule the next try."""
         connection = self._connections.setdefault(peer, Connection())
         if not connection.is_slow:
             connection.is_slow = True

@@ -3,8 +3,7 @@
 `edges` has the protocol; this module chooses the partners and the weights. The usual weight of a
 delta is 1/2. A job that sends only changes (`copies`) sends the whole copy here.
 
-All connections of a peer share its line. A line is slow if it is much slower than the fastest
-neighbour's line (`LineSpeeds`).
+All connections of a peer share its line. `LineSpeeds` decides whether a line is slow.
 
 Rules kept here:
 - if this peer's line and at least one of its connections are slow, it exchanges with all partners
@@ -47,7 +46,7 @@ AT_ONCE = 2
 
 
 class SlowExchanges:
-    """Opens the exchanges over several rounds, and adds them to the model."""
+    """Opens the background exchanges, and adds their deltas to the model."""
 
     def __init__(
         self,
@@ -98,8 +97,6 @@ class SlowExchanges:
 
     def judge_own_line(self, number: int) -> None:
         """Decide whether this peer's own line makes all connections slow in round `number`."""
-        # The own line is blamed only if it measures as slow, and some connection really is too slow
-        # for a round (or the line was blamed already).
         is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
         self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
         # This round will wait for no partner, so do not use the line for the round's messages.
@@ -121,12 +118,12 @@ class SlowExchanges:
         self.edges.begin(slow_partners)
 
     async def keep_pace(self, began_s: float) -> None:
-        """If this peer's line and a partner's are slow, wait until the round has lasted
-        1/EXCHANGE_ROUNDS of a transfer, or an exchange completes. `began_s` is when the round's
-        training began.
-
-        It also waits while all partners are busy. Otherwise this peer could finish all rounds
-        without any exchange."""
+        """If this peer's line and a partner's are slow, prolong the round to 1/EXCHANGE_ROUNDS of a
+        transfer, unless an exchange completes earlier. `began_s` is when the round's training
+        began.
+        """
+        # Wait even if no exchange is open because all partners are busy. Otherwise this peer could
+        # finish all rounds without any exchange.
         if self._slow.is_own_slow and self._are_several_slow:
             with trio.move_on_at(began_s + self.speeds.own_s / EXCHANGE_ROUNDS):
                 while not self.edges.has_completed:
@@ -199,7 +196,6 @@ class SlowExchanges:
 
     @property
     def _are_several_slow(self) -> bool:
-        """Whether several of the lines of this peer and its partners are slow."""
         slow_count = self.speeds.count_slow(self._partners)
         if self._slow.is_own_slow:
             slow_count += 1

@@ -10,7 +10,8 @@ from gossipd.messages import NO_MESSAGE, Message
 from learner.job.forms import WholeForJoint
 from learner.job.group_plan import Decision
 
-# A trouble is named when it has lasted so many exchanges. A healthy return takes up to three.
+# A trouble is named when it has lasted this many exchanges. A healthy member that was away needs up
+# to three to become a holder again.
 LASTING = 5
 LASTING_WITHOUT_LINK = 2
 RESTART = "its owner should restart gossipd, and check that machine's memory and line"
@@ -30,8 +31,10 @@ class Troubles:
     def __init__(self, local: LocalPeer) -> None:
         self._local = local
         self._lasted = Counter[Message]()
-        self._differed = Counter[str]()  # the exchanges since each member was a holder
-        self._missed = Counter[str]()  # the exchanges that it has missed since, although it trained
+        # Two counts for each member, since it was last a holder: the exchanges in which its model
+        # differed from the joint one, and the other exchanges that it missed although it trained.
+        self._differed = Counter[str]()
+        self._missed = Counter[str]()
         self.warning = NO_MESSAGE
 
     def add(
@@ -45,6 +48,7 @@ class Troubles:
         """Update `warning` with one exchange. The members `training` have begun a turn since the
         last one."""
         local = self._local
+        # This exchange's troubles, each with the number of exchanges after which it is named.
         needed = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
         needed |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
         for pair in unlinked:
@@ -67,8 +71,11 @@ class Troubles:
         self.warning = Message("; ".join(trouble.text for trouble in lasting), *remedies)
 
     def _count_outsiders(self, decision: Decision, training: set[str]) -> None:
-        """Count the exchange for each member that is no holder. One that sits out may drift out of
-        step, so its counts stay while its note is missing."""
+        """Update `_differed` and `_missed`.
+
+        These counts need not be successive. A member without the joint model may drift out of step,
+        so that its note is missing in some exchanges, and its counts must survive those.
+        """
         agreement = decision.agreement
         if agreement is not None:
             differing = agreement.entrants | agreement.refused

@@ -36,7 +36,7 @@ class WholeMessages:
         check_fit(offer, self._configured.layout, self._configured.message_bytes)
 
     def on_exchanged(self, exchanged: Exchanged, round: int, neighbours: int) -> float:
-        """In a round, all neighbours share the bandwidth."""
+        """Estimate the transfer's seconds in a round, where all `neighbours` share the line."""
         return exchanged.duration_s * neighbours
 
     async def prepare(self, receivers: Collection[str]) -> None:

@@ -7,8 +7,7 @@ measurement would then decide for the rest of the run.
 Rules kept here:
 - the median of the last exchanges counts;
 - the times of a kind that is not used expire, so that the plan may try it again;
-- such a try can cost the transfer of a whole model, so the times live twice as long after each
-  expiry.
+- such a try can cost the transfer of a whole model, so each expiry doubles the time until the next.
 """
 
 from __future__ import annotations
