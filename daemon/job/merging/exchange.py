@@ -8,7 +8,7 @@ Rules kept here:
 - a peer goes on to its next step when it is done with all partners of the current step: each
   partner has fetched this peer's model, or is ahead, or no longer takes part. So a model is needed
   for one step only;
-- models whose sketches are nearly equal are sent only if their digests say that the bits differ;
+- models whose sketches are nearly equal are sent only if both have digests, and these differ;
 - partners may still train their last rounds, or have slow connections. A step waits for them while
   they take part, up to a limit.
 """
@@ -59,9 +59,9 @@ class Step:
     """The result of one step.
 
     - `models`: the partners' models that differed from this peer's model.
-    - `agrees`: true if an active partner has the same model as this peer.
-    - `differs`: true if an active partner has a different model. A partner that is ahead may differ
-      and send nothing.
+    - `agrees`: true if a partner that still takes part has the same model as this peer.
+    - `differs`: true if such a partner is not known to have the same model. It may be missing from
+      `models`, because a partner that is ahead sends nothing.
     - `records`: the weight by training records (`MergeStep.records`) of each partner whose model
       was exchanged or was equal.
     - `digests`: the digests of the `models` that differ from this peer's only by rounding.
@@ -184,16 +184,14 @@ class MergeExchange:
         - `limit_s`: after this time, missing partners are left out.
         - `records`: this peer's weight, sent as `MergeStep.records`.
         """
-        # First, make this peer's model available, and send the offer to all neighbours.
         self._blob = Blob(step, self._layout, 0, outgoing.message)
         self._lies = {peer: Blob(step, self._layout, 0, lie) for peer, lie in outgoing.lies.items()}
         self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)
             self._send_note(peer, self._own_offer)
-        # Then wait until all partners are done. Fetch a partner's model once, as soon as it offers
-        # a different model for this step. `row` is called anew each time, because members come and
-        # go.
+        # Fetch each partner's model once, as soon as it offers a different one. `row` is called
+        # anew each time, because members come and go.
         began = trio.current_time()
         asked = set[str]()
         waits = self._local.progress.waits
@@ -264,18 +262,15 @@ class MergeExchange:
         view = self._local.view
         offered = view.merging(peer)
         assert own_offer is not None
-        # The partner has reached this step. It is done if it is further already, if the fetch has
-        # failed, if the models are equal, or if both sides have fetched.
         if offered is not None and offered.step >= own_offer.step:
             is_over = offered.step > own_offer.step or partner.failed_step == own_offer.step
             if is_over or self._is_equal(peer) or self._is_exchanged(peer):
                 return True
-        # The partner has no link, or has not reported its state yet. Give it LINK_S from the start
-        # of the step.
+        # A partner without a link or a reported state gets LINK_S from the start of the step.
         if peer not in self._local.overlay.links or view.state(peer) is None:
             partner.is_absent |= trio.current_time() > began + LINK_S
             return partner.is_absent
-        # The partner is still training or fetching. Wait for it as long as it takes part.
+        # The partner is still training or fetching.
         return not self._takes_part(peer)
 
     def _takes_part(self, peer: str) -> bool:
@@ -285,18 +280,14 @@ class MergeExchange:
         return is_expected and not self._partners[peer].is_absent and not self._has_merged(peer)
 
     def _offers_step(self, peer: str, step: int) -> bool:
-        """Whether a neighbour's last offer is for this step."""
         offered = self._local.view.merging(peer)
         return offered is not None and offered.step == step
 
     def _is_equal(self, peer: str) -> bool:
-        """Whether a neighbour's model is equal to this peer's, as far as sketches and digests
-        tell."""
         own_offer = self._own_offer
         offered = self._local.view.merging(peer)
         if own_offer is None or offered is None or not self._has_same_sketch(offered):
             return False
-        # The sketches are equal. If both offers have a digest, the bits must be equal too.
         return not (own_offer.digest and offered.digest) or own_offer.digest == offered.digest
 
     def _has_same_sketch(self, offered: MergeStep | None) -> bool:
@@ -320,7 +311,6 @@ class MergeExchange:
         return equal, [peer for peer in merged if peer not in equal]
 
     async def _fetch(self, peer: str, step: int) -> None:
-        """Fetch a partner's model for a step, and confirm its arrival."""
         partner = self._partners[peer]
         try:
             _, model = await self._local.overlay.fetch(

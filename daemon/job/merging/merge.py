@@ -60,7 +60,7 @@ class _Findings:
     """What the steps of a merge have shown so far."""
 
     steps_with_models: int = 0  # the steps in which different models were averaged
-    last_distance: float | None = None  # between the models of the last such step
+    last_distance: float | None = None  # the consensus distance in the last such step
     # Since a partner's model last arrived: the number of steps without a difference, and whether
     # any partner had the same model as this peer.
     equal_steps: int = 0
@@ -135,8 +135,7 @@ class MergeAtEnd:
         merged: MergeState = {"models": 0, "equal": False}  # shown in the job's status
         local.progress.results.merged = merged
         findings = await self._run_steps(skipped_steps, merged, before_step)
-        # If no partner has confirmed this peer's model, compare it with the models of the peers
-        # that have finished.
+        # A peer that came too late has met no partner with the same model.
         has_equal_partner = findings.has_equal_partner
         if not has_equal_partner:
             has_equal_partner = await self._take_result(start_from, one_model)
@@ -179,9 +178,8 @@ class MergeAtEnd:
             await before_step()
             step += 1
             outcome, digest = await self._step(step)
-            # `outcome.models` has the partners' models that differ from this peer's, and `digests`
-            # has an entry for each that differs only by rounding. If all do, averaging would round
-            # again, so take the model with the lowest digest.
+            # All models that have arrived differ from this peer's only by rounding. Averaging would
+            # round again, so the bits might never become equal.
             if outcome.models and outcome.models.keys() == outcome.digests.keys():
                 await self._keep_lowest(step, outcome, digest)
                 outcome.models.clear()  # free the memory for the next step's models
@@ -203,8 +201,7 @@ class MergeAtEnd:
         """The graph of the merge, without the members that say that they do not take part."""
         local = self._local
         overlay = self._local.overlay
-        # Build the graph for exact averaging at the first use, and again when the set of members
-        # that do not take part changes. A robust merge uses the job's normal graph.
+        # A robust merge builds no graph for exact averaging, and so gets the job's normal graph.
         if self._is_exact and (
             overlay.graph.exact is None or self._left_out != local.members.left_out
         ):
@@ -220,8 +217,7 @@ class MergeAtEnd:
             members = len(self._local.overlay.graph.learners())
             return steps >= robust_exchanges(members) * self._fragments
         period = self._graph.period * self._fragments
-        # After a whole period without a difference, all peers have the same model. Otherwise give
-        # up after MAX_PASSES periods.
+        # A period connects all peers. So if it shows no difference, all have the same model.
         return equal_steps >= period or steps >= MAX_PASSES * period
 
     def _graph_index(self, step: int) -> int:
@@ -230,7 +226,6 @@ class MergeAtEnd:
         return (step - 1) // self._fragments
 
     async def _wait_for_links(self) -> None:
-        """Wait for the links to this peer's partners."""
         overlay = self._local.overlay
         with trio.move_on_after(LINK_S):
             while not self._graph.links(overlay.my_id) <= overlay.links.keys():
@@ -245,8 +240,7 @@ class MergeAtEnd:
         learner = self._learner
         lie_to = tuple(sorted(local.overlay.links)) if self._lies else ()
         offered, message = await learner.call(OfferMerge(step, lie_to), MergeOffered)
-        # The learner returns the true model, followed by one forged model for each peer in
-        # `lie_to`.
+        # The true model is followed by a forged one for each peer in `lie_to`.
         size = memoryview(message).nbytes // (1 + len(lie_to))
         limit_s = merge_patience_s(local.progress)
         outcome = await self.exchange.exchange(
@@ -291,8 +285,7 @@ class MergeAtEnd:
         # Called only to average the masses, which must happen in every step.
         self._weights(step, outcome)
         peer = min(outcome.digests, key=outcome.digests.__getitem__)
-        # If this peer's digest is the lowest, keep its model (own weight 1, no other models).
-        # Otherwise take the partner's model (own weight 0, and weight 1 for that model).
+        # The arguments of `Merge` are the step, the own weight, the others' weights, and their ids.
         if outcome.digests[peer] > own_digest:
             await self._learner.call(Merge(step, 1.0, (), ()), Merged)
             return
@@ -311,7 +304,6 @@ class MergeAtEnd:
         partners = (
             {*outcome.models, *outcome.records} if weighs_by_records else outcome.models.keys()
         )
-        # `outcome.records` has the number that each partner has sent (see `_records`).
         records = {peer: max(1.0, outcome.records.get(peer, 0.0)) for peer in sorted(partners)}
         # A robust merge weighs by records as a normal round does, without masses.
         if weighs_by_records and not self._is_exact:
@@ -328,11 +320,11 @@ class MergeAtEnd:
         return weights
 
     async def _take_result(self, start_from: StartFrom, one_model: OneModel) -> bool:
-        """Take the model of the neighbours that have already finished. Returns whether this peer
-        has that model afterwards.
+        """Take the model of the neighbours that have already finished, if their sketches show that
+        it differs. Returns whether this peer has their model afterwards.
 
-        This is done only where models cannot be compared by their hashes, but only by sketches: if
-        values are sent rounded, or with earlier releases.
+        This is the fallback for models that cannot be compared by their hashes: if values are sent
+        rounded, or with earlier releases. Otherwise it returns False, and `OneModel.settle` acts.
         """
         local = self._local
         number = self._local.progress.position.round

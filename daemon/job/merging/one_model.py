@@ -54,15 +54,14 @@ class OneModel:
     async def post(self) -> ModelHashed:
         """Tell the others that the learner's model is final. Raises LearnerFailed, LearnerDied."""
         hashed, _ = await self._learner.call(HashModel(), ModelHashed)
-        tally = self._local.contribution.tally  # how much this peer has trained in the run
-        # The rounds are this peer's vote for its model. A model that the owner has imported
-        # (`is_replaced`) has none. `unmixed_rounds` are those that it exchanged with no partner.
+        tally = self._local.contribution.tally
+        # The rounds are this peer's vote for its model. An imported model (`is_replaced`) has none.
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
         unmixed_rounds = 0
         if tally is not None and rounds:
             unmixed_rounds = tally.unmixed_rounds + self.repeats
-            # `earlier` counts the rounds of earlier runs that this run's numbers leave out. If it
-            # is 0, any earlier runs are part of this run's numbering, so their counts belong to it.
+            # `position.earlier` is 0 if this run goes on with the round numbers of the runs that it
+            # continues. Their unmixed rounds are then among this run's rounds.
             if not self._local.progress.position.earlier:
                 unmixed_rounds += tally.earlier_unmixed_rounds
         self._models.post_model(hashed, rounds, unmixed_rounds=unmixed_rounds)
@@ -83,7 +82,7 @@ class OneModel:
         if not self.is_expected:
             return
         local = self._local
-        # The copy that other peers can fetch dates from before the merge.
+        # Drop the exchange's copy of the model, so that no peer fetches one from before the merge.
         self._exchange.on_model_replaced()
         await self.post()
         until = trio.current_time() + merge_patience_s(local.progress)
@@ -155,12 +154,12 @@ class OneModel:
         return tally.is_replaced or self._is_study or not tally.has_received
 
     def _will_others_follow(self) -> bool:
-        """Whether a neighbour that has not finished is about to take the model that prevails."""
+        """Whether a neighbour with another model is still expected to take the prevailing one."""
         local = self._local
         if not (holders := self._models.prevailing()):
             return False
         outvoted = self._models.posted().keys() - holders.keys()
-        # This peer keeps a model that does not prevail, and those members may do the same.
+        # This peer is outvoted itself and keeps its model, so the others may keep theirs too.
         if local.overlay.my_id in outvoted:
             return False
         states = [local.view.state(peer) for peer in outvoted]
@@ -170,7 +169,6 @@ class OneModel:
         )
 
     async def _until_news(self, deadline: float) -> None:
-        """Wait until the job's state changes, the next retry is due, or `deadline` has come."""
         if trio.current_time() < self._retry_at:
             deadline = min(deadline, self._retry_at)
         with trio.move_on_at(deadline):
