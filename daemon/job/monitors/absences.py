@@ -14,8 +14,7 @@ from daemon.events import Event
 from daemon.job.state.local_peer import LocalPeer
 
 KEY = "absent"  # the store's key for the list, which maps each member's id to (name, Unix time)
-# An absence is no longer shown after 60 days.
-FORGET_S = 60 * 86400.0
+FORGET_S = 60 * 86400.0  # an older absence is no longer shown
 # The events that end an absence: the member is back, or it will not return by itself.
 PRESENT_OR_OUT = (
     "member.joined",
@@ -66,7 +65,6 @@ def _read(local: LocalPeer) -> dict[str, tuple[str, float]]:
 def _apply_event(
     known: dict[str, tuple[str, float]], event: Event, local: LocalPeer
 ) -> dict[str, tuple[str, float]]:
-    """Return the list of absences as it is after an event about a member."""
     peer = event.data.get("peer", "")
     if event.kind == "member.dead":
         entry = local.overlay.members.get(peer)

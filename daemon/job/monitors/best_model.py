@@ -3,8 +3,8 @@
 Training can make a model worse, for example if another owner's labels are wrong. The best model is
 saved next to the checkpoints, in the format of `gossipctl model export`.
 
-Its `chosen_on` is OTHER where possible. SAME is unavoidable if a script computes the metric, and
-earlier releases always chose in this way.
+Its `chosen_on` says on which records it was chosen: OTHER where possible, and SAME if a script
+computes the metric or an earlier release has chosen it.
 
 Rules kept here:
 - if there are too few held-out records to split, no best model is chosen (`Choice`);
@@ -87,7 +87,8 @@ class BestModel:
         best_score = None if best is None else best["score"]
         if best_score is not None and score <= best_score:
             return
-        outcome = outcome_of(self._local.store, progress.run)  # only a script's ended run has one
+        # Only a script's run that has ended has an outcome (see the last rule above).
+        outcome = outcome_of(self._local.store, progress.run)
         if outcome is not None and outcome.has_final_model:
             return
         if (written := await self._write_file(chosen_on)) is not None:
@@ -134,7 +135,7 @@ class BestModel:
         self._local.remember({STORED: json.dumps(stored)})
 
     async def see_final_model(self, evaluation: Evaluated) -> None:
-        """Call `see` for a final model that is not the result of one of this peer's rounds."""
+        """Consider a final model that is not the result of one of this peer's rounds."""
         result = RoundResult(
             evaluation.round,
             accuracy_after=evaluation.accuracy,

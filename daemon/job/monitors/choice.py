@@ -12,8 +12,8 @@ from learner.metadata.model_figures import OTHER, SAME
 def score(result: RoundResult, by: str, on: str = SAME) -> float | None:
     """Return a round's score; higher is better. Returns None if the metric was not measured.
 
-    `by` names the metric; a leading "-" says that lower values are better. `on` is OTHER for the
-    half that chooses, and SAME for all held-out records."""
+    `by` names the metric; a leading "-" says that lower values are better. `Choice` explains `on`.
+    """
     name = by.removeprefix("-")
     # `reported` has the task's other metrics, or those that a script has reported.
     metrics = {
@@ -62,7 +62,7 @@ class Choice:
         return self.on != before
 
     def score(self, result: RoundResult, on: str = "") -> float | None:
-        """Return a round's score, as the function `score` does. `on` defaults to `self.on`. Returns
-        None while no model can be chosen.
+        """Return a round's score on the records `on`, by default `self.on`; None while no model can
+        be chosen.
         """
         return score(result, self._by, on or self.on) if self.on else None

@@ -16,8 +16,9 @@ Rules kept here:
   from the way that training has moved a result of `evaluate`;
 - a new partner may bring other data, so values from before it joined are not compared with later
   values;
-- a drop soon after a join, a split or an absence names that as its cause, unless a loss explodes.
-  The training loss then only shows the other data, and gives no warning.
+- this peer has *regrouped* if partners have come or gone, or if it has missed their rounds. A drop
+  soon afterwards is reported with that cause, unless a loss explodes. A drop of the training loss
+  then only shows the other data, and is not reported at all.
 """
 
 from __future__ import annotations
@@ -71,7 +72,8 @@ MIN_EXPLODED = 1.0
 # A drop is reported when the last good value is this many rounds old. So a few bad batches are not
 # reported, and a script that evaluates seldom need not evaluate twice.
 MIN_ROUNDS = 3
-# For how many values a short absence explains a drop. A lasting change does so for RECENT values.
+# A regrouping explains a drop within this many values if it is a return after a short absence. Any
+# other regrouping does so within RECENT values.
 AFTER_ABSENCE = 2
 MAX_METRICS = 100  # overflow rule: a script's further names are not watched
 
@@ -97,8 +99,8 @@ class Series:
         self.newest: float | None = None  # the last value, also if it belongs to a drop
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
-        self.regrouped_round = 0  # the last round in which this peer's partners have changed
-        self.explained_values = 0  # for how many values from that round on this explains a drop
+        self.regrouped_round = 0  # the round of the last regrouping
+        self.explained_values = 0  # within how many values that explains a drop
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
         """Add the value of round `number`, and check it for a drop.
@@ -107,11 +109,9 @@ class Series:
         the number of records behind an accuracy; 0 if that is unknown.
         """
         self.newest = value
-        # The metric has not recovered from the current drop yet.
         if self.suspected is not None and self.suspected.lasts_at(value):
             return
         self.suspected = self._drop(number, value, is_score, records) if self._recent else None
-        # A good value: add it to the recent values.
         if self.suspected is None:
             if not self.good_round:
                 self._first = value
@@ -133,7 +133,6 @@ class Series:
         """
         values = zip(self._rounds, self._recent, strict=True)
         before = [value for round, value in values if number / 2 <= round < number - 1]
-        # No answer without earlier values, during a drop, or without a good value since that round.
         if not before or self.suspected is not None or self.good_round < number:
             return False
         level = median(before)
@@ -144,8 +143,7 @@ class Series:
     def _drop(
         self, number: int, value: float, is_score: bool | None, records: float
     ) -> MetricDrop | None:
-        """Return a drop if `value` is a collapse compared with the recent values; otherwise
-        None."""
+        """Return the drop that `value` begins; None if it counts as a good value."""
         # With few values, the level is the last value, and the noise is unknown.
         level = self._recent[-1]
         noise = 0.0
@@ -168,6 +166,7 @@ class Series:
         if limit is None:
             return None
         drop = MetricDrop(self._name, number, level, value, limit)
+        # It is a drop. Now decide whether a recent regrouping explains it.
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
         # A late joiner's first losses are those of its own data, and may be far below the joint
         # model's. So they are no measure for an explosion.
@@ -184,10 +183,7 @@ class Series:
         return self._largest > 0 and value > max(MIN_EXPLODED, EXPLOSION * self._largest)
 
     def _score_limit(self, value: float, level: float, records: float) -> float | None:
-        """Check whether a score's fall from `level` to `value` is a collapse. Returns the score at
-        which that collapse would be over; None if it is not a collapse.
-        """
-        # Each of the four checks below rules out a collapse. First: the fall is too small.
+        """Return the limit if a score's fall from `level` to `value` is a drop; otherwise None."""
         if level - value <= LOST_FRACTION * abs(level):
             return None
         # The score just swings: it has been as low recently. That excuse does not hold if the score
@@ -205,16 +201,12 @@ class Series:
             midpoint = (level + value) / 2
             if level - value <= ERRORS * math.sqrt(max(0.0, midpoint * (1 - midpoint)) / records):
                 return None
-        # The score has recovered when it is at most half of that fraction below its old level.
         return level - LOST_FRACTION / 2 * abs(level)
 
     def _loss_limit(self, value: float, level: float) -> float | None:
-        """Check whether a loss's rise from `level` to `value` is a collapse. Returns the loss at
-        which that collapse would be over; None if it is not a collapse.
-        """
+        """Return the limit if a loss's rise from `level` to `value` is a drop; otherwise None."""
         has_enough_values = len(self._recent) >= MIN_VALUES
-        # The loss has clearly fallen since its first value. Ratios mean nothing for negative
-        # losses.
+        # Ratios mean nothing for negative losses.
         has_learnt = min(self._recent) >= 0 and self._first > LOSS_FACTOR * level
         # One limit decides both that a collapse begins, and that it is over. Above it, the loss has
         # grown by LOSS_FACTOR, and has lost half of its improvement so far.
@@ -265,12 +257,12 @@ class Collapse:
         if result.round <= self._data_since or result.sits_out:
             return Verdict()
         partners = result.neighbours or 0
-        # There are more partners than in any recent round. The new partner may bring other data, so
-        # start all comparisons anew.
+        # More partners than in any recent round: one of them is new.
         if partners > max(self._partners, default=partners):
             for series in self._series.values():
                 series.forget_recent()
         if self._has_regrouped(result):
+            # The partners are no fewer than before, and no more than recently: an absence is over.
             is_back = self._partners[-1] <= partners <= max(self._partners)
             for series in self._series.values():
                 series.regrouped_round = result.round
@@ -280,8 +272,8 @@ class Collapse:
         # Keep the last known count if this round has no evaluation.
         halves = (result.choosing or {}, result.reporting or {})
         self._records = sum(half.get("groups") or 0 for half in halves) or self._records
-        # Only gossipd's own evaluation sets `result.scores`, so this one is a script's. Its metrics
-        # are on held-out records too. Noting only those with a series limits their number.
+        # An evaluation without `scores` is a script's, and its metrics are on held-out records too.
+        # Only the names that have a series are noted, which keeps the set within MAX_METRICS.
         if result.evaluation is not None and result.scores is None:
             self._evaluated |= result.evaluation.figures.keys() & self._series.keys()
         metrics = metrics_of(result.to_json())
@@ -300,7 +292,6 @@ class Collapse:
         return self._verdict()
 
     def _has_regrouped(self, result: RoundResult) -> bool:
-        """Whether partners have come or gone, or this peer has missed their rounds."""
         if not has_steady_partners(self._job) or not self._partners or result.neighbours is None:
             return False
         has_jumped = result.neighbours > 0 and result.round - result.span > self._last_round
@@ -340,7 +331,6 @@ class Collapse:
             )
             if number - last_good_round >= min_rounds:
                 self._drops.setdefault(name, series.suspected)
-        # A good evaluation overrules a drop of the training loss. That series then starts anew.
         if TRAINING_LOSS in self._drops and self._is_overruled(self._drops[TRAINING_LOSS]):
             del self._drops[TRAINING_LOSS]
             self._series.pop(TRAINING_LOSS, None)

@@ -36,7 +36,7 @@ class ConstantAnswer:
     - `standing`: how the model compares with the constant answer: "ahead" or "not yet", and once
       its time is up, "behind" or "unclear". It is '' without held-out data.
     - `shortfall`: the cause and a remedy if the model is not ahead in time; otherwise empty.
-    - `is_harmed`: whether dead units, or the mixing, explain the shortfall.
+    - `is_harmed`: whether inactive units, or the mixing, explain the shortfall.
     - `scores`: the results of the last evaluation.
     """
 
@@ -65,8 +65,7 @@ class ConstantAnswer:
             self._mixing_costs.append(result.accuracy_before - result.accuracy_after)
         self.scores = scores
         self._times_behind = 0 if is_ahead(scores) else self._times_behind + 1
-        # `dead` is the fraction of a layer's units that are inactive. If it reaches DEAD, the model
-        # gets no more time.
+        # A model with too many inactive (`dead`) units in a layer gets no more time.
         has_had_time = result.round >= self._due_round or scores.dead >= DEAD
         return self._judge(scores, is_due=has_had_time and self._times_behind >= SUCCESSIVE)
 

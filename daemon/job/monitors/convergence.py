@@ -21,9 +21,7 @@ class Convergence:
         self._rounds = 0
 
     def add(self, result: RoundResult) -> Verdict:
-        """Check a round. Report convergence when it is reached, and ask for a stop if the job says
-        so.
-        """
+        """Report convergence when it is reached, and ask for a stop if the job says so."""
         settings = self._settings
         change = result.change
         distance = result.consensus_distance

@@ -77,7 +77,6 @@ class Decline:
         chosen_on = _chosen_on(result)
         if chosen_on != self._chosen_on:
             self._begin(chosen_on)
-        # Move the window on by one evaluation.
         if len(self._last) == WINDOW:
             self._earlier_sum += self._last[0].reporting
             self._earlier_count += 1
@@ -99,7 +98,7 @@ class Decline:
         """Return a warning if the recent mean `now` is clearly worse than before; otherwise an
         empty message. `reporting` has the newest metrics on the records that report.
         """
-        # Choose what to compare with. `earlier_text` has a gap, {}, for that value.
+        # `earlier_text` keeps a gap, {}, for `before`, whose format depends on the metric.
         before = self._best.reporting
         earlier_text = f"around round {self._best.round} it was {{}}"
         if self._chosen_on == SAME:
@@ -130,10 +129,9 @@ class Decline:
 
 
 def _chosen_on(result: RoundResult) -> str:
-    """Return on which records a round's evaluation can choose: OTHER, SAME or NOT_CHOSEN."""
+    # `choosing` is None if the records are not split, and empty if there are too few to split.
     if result.choosing is None:
         return SAME
-    # `choosing` has the metrics on the half that chooses. It is empty if there are too few records.
     return OTHER if result.choosing else NOT_CHOSEN
 
 

@@ -65,17 +65,15 @@ class Patience:
         choice = self._choice
         if not self._patience_rounds:
             return Verdict()
-        # Step 1: begin anew if the scores now come from other records, or if the reason to abstain
-        # has changed. `result.choosing` has the metrics on the half of the records that chooses; it
-        # is None if the round has no such evaluation.
+        # Begin anew if the scores now come from other records, or if the reason to abstain has
+        # changed. A round without metrics on the choosing half (None) says nothing about that
+        # reason.
         has_choice_changed = choice.see(result)
         why_off = self._why_off if result.choosing is None else self._why_abstain(result.choosing)
         if has_choice_changed or why_off != self._why_off:
             self._begin("" if result.choosing is None else why_off)
         if self._why_off or (score := choice.score(result)) is None:
             return Verdict()
-        # Step 2: a new best score withdraws the proposal. After `patience` rounds without one,
-        # propose a round that is far enough ahead for the notice to reach all peers.
         has_proposed = self._progress.ending.ends_at != NO_PROPOSAL
         if score > self._best:
             self._best = score
@@ -91,7 +89,6 @@ class Patience:
         return Verdict()
 
     def _propose(self, last_round: int) -> None:
-        """Set this peer's proposal: a round, ABSTAINS or NO_PROPOSAL."""
         if last_round != self._progress.ending.ends_at:
             self._progress.ending.ends_at = last_round
             self._local.touch()
@@ -122,7 +119,7 @@ class EarlyEnd:
         """Send this peer's proposal, and set the last round once all agree, until cancelled."""
         local = self._local
         while True:
-            # `ending.last_round` is the agreed round, and 0 until there is one.
+            # `last_round` is the agreed round, and `ends_at` this peer's proposal; 0 means none.
             progress = local.progress
             if progress.is_ready and not progress.ending.last_round:
                 self._notices.publish(END, progress.ending.ends_at or None, run=progress.run)

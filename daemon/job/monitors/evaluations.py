@@ -2,6 +2,10 @@
 
 Evaluating a CNN on 10,000 images takes several times as long as one round of training. Training
 does not use the results, so by default evaluation takes at most 5 % of the time.
+
+A *plain* evaluation measures only the mixed model. One with *comparisons* also measures the model
+before the mixing, and the effect of one partner (`evaluator`). Built-in jobs always compare, and
+scripts only if there is time.
 """
 
 from __future__ import annotations
@@ -9,7 +13,6 @@ from __future__ import annotations
 from learner.job.round_length import round_length
 from learner.job.settings import Training
 
-# The maximum fraction of the training time that evaluation takes.
 MAX_TIME_FRACTION = 0.05
 # The cost of evaluating a record relative to training on it. Training takes a forward pass and a
 # backward pass that is twice as long; evaluation takes two forward passes, before and after mixing.
@@ -17,8 +20,10 @@ PASSES = 2 / 3
 # The assumed number of training records per held-out record, as with the default data.holdout. It
 # is used only to estimate the size of a batch.
 TRAINED_PER_HELD_OUT = 4
-WITH_COMPARISONS = 4  # the calls of a script's `evaluate`: before and after mixing, two to judge
-MAX_PLAIN = 10  # evaluations in a row without them, so that a harmful partner is still found
+# With comparisons, a script's `evaluate` is called this often: before and after the mixing, and
+# twice for the partner.
+WITH_COMPARISONS = 4
+MAX_PLAIN = 10  # the most plain evaluations in a row, so that a harmful partner is still found
 
 
 class Evaluations:
@@ -31,8 +36,8 @@ class Evaluations:
         # When the last evaluation ended, and how long the evaluations of one round take.
         self._last_s = now
         self._cost_s = 0.0
-        self._comparisons_s = 0.0
-        self._plain_count = 0  # the evaluations since the last one with comparisons
+        self._comparisons_s = 0.0  # a script's comparisons, which `_cost_s` leaves out
+        self._plain_count = 0  # the plain evaluations in a row
 
     def worked(self, steps: int, seconds: float) -> None:
         """Record that local training took `seconds` for `steps` batches. Before the first
@@ -56,16 +61,22 @@ class Evaluations:
         return now - self._last_s >= (self._cost_s + self._comparisons_s) / MAX_TIME_FRACTION
 
     def affords_comparisons(self, number: int, turn_s: float) -> bool:
-        """Whether a script's due evaluation also gets the unmixed model, and judges a partner. The
-        joint model's curve comes first. `turn_s` is the time since the last exchange."""
+        """Whether a script's due evaluation includes comparisons.
+
+        They must not make the mixed model's evaluations rarer, so usually all calls have to fit
+        into the budget of one turn. `turn_s` is the time since the last exchange.
+        """
         if self._settings.evaluate_every or number >= self._settings.rounds:
             return True
         has_time = 0 < WITH_COMPARISONS * self._cost_s <= MAX_TIME_FRACTION * turn_s
         return has_time or self._plain_count >= MAX_PLAIN
 
     def took(self, seconds: float, now: float, *, comparisons_s: float | None = None) -> None:
-        """Record that a round's evaluations took `seconds`, and ended at `now`. A script's
-        comparisons are apart from that, and put off only the next evaluation."""
+        """Record that a round's evaluations took `seconds`, and ended at `now`.
+
+        The time of a script's comparisons is given separately. It delays the next evaluation, but
+        does not count as the cost of a plain one.
+        """
         self._cost_s = seconds
         self._comparisons_s = comparisons_s or 0.0
         self._last_s = now

@@ -1,7 +1,7 @@
 """Evaluates a round's model before and after the mixing, and finds partners that harm it.
 
 Rules kept here:
-- each evaluation *judges* one partner: it measures the effect of that partner's model on this
+- an evaluation can *judge* one partner: it measures the effect of that partner's model on this
   peer's held-out records (`learner.exchange.influence`). The partners are judged in order. Judging
   takes only a small fraction of the time, even if the job wants an evaluation after every round;
 - what is found about partners is for this peer's owner, and is never sent.
@@ -40,16 +40,15 @@ class Evaluator:
     ) -> None:
         self._local = local
         self._learner = learner
-        # Schedules the evaluations, from the time that training and evaluating take.
         self._evaluations = Evaluations(job.training, configured.test_samples, trio.current_time())
         self._trains_script = job.trains_script
         self._is_due = False
-        self._compares = False  # whether the unmixed model is evaluated too
+        self._compares = False  # whether this round's evaluation has comparisons (`evaluations`)
         self._is_judging = False  # whether a neighbour is judged in this round
         # This round's evaluations, before and after the mixing.
         self._before: Evaluated | None = None
         self._after: Evaluated | None = None
-        self._began_at = trio.current_time()  # of the last exchange
+        self._began_at = trio.current_time()  # when the last exchange began
         self._next_judged = 0  # selects the neighbour that is judged next
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
@@ -103,7 +102,6 @@ class Evaluator:
         if self._is_judging:
             judged, _ = await self._learner.call(Judge(), Judged)
             comparisons_s += judged.seconds
-            # Pause so long that judging takes at most the fraction `MAX_TIME_FRACTION` of the time.
             self._next_judging_at = trio.current_time() + judged.seconds / MAX_TIME_FRACTION
             if judged.peer:
                 self._local.influence[judged.peer] = judged

@@ -97,11 +97,10 @@ class FinalFigures:
         row = self._row or self._enter()
         if read_outcome(table, row) is not None:
             return
-        # The metrics of the final model's evaluation; empty if it has none.
         final_evaluation = evaluation.last if evaluation is not None else {}
         last_round = evaluation.round if evaluation is not None else self._round
-        # These figures count as belonging to the final model. For each other figure that was last
-        # measured before the last round, `earlier_metrics` stores that round.
+        # These figures belong to the final model. Any other figure may be older, and
+        # `earlier_metrics` then says in which round it was measured.
         final_names = {*final_evaluation.get("figures", ()), TRAIN_LOSS}
         outcome = Outcome(
             at=time.time(),
@@ -135,8 +134,8 @@ class FinalFigures:
             outcome.is_of_earlier_model = True
         elif local.progress.run == self._run:
             show_final(local.progress.results, outcome.last)
-        # The other hashes follow the run's current final model, unless the owner has replaced that
-        # by an imported model.
+        # In contrast, `final_sha256` and the fields beside it follow the run's final model if that
+        # changes, but not to a model that the owner has imported.
         tally = local.contribution.tally
         if tally is None or not tally.is_replaced:
             is_saved_before = outcome.is_saved and outcome.final_sha256 == hashed.sha256
@@ -160,7 +159,7 @@ class FinalFigures:
                 rows.append(row)
             row.versions.append(self._run)
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
-        # Further training makes a stored `Outcome` invalid, so delete it.
+        # An empty text deletes the stored `Outcome`.
         if self._has_trained:
             values[outcome_key(row.versions[0])] = ""
         store.put(values)
@@ -189,8 +188,8 @@ def add_reported(table: RunTable, run: str, metrics: Mapping[str, float]) -> lis
 
 
 def _counts_of(evaluation: Evaluated | None) -> tuple[int, ...]:
-    """Return the value for `Outcome.counts`. If a script returns only its own numbers, only a lower
-    bound of the count is known.
+    """Return how many held-out groups of records are behind the figures: in all, and then in each
+    class. If a script returns only its own numbers, just a lower bound of the first is known.
     """
     if evaluation is None:
         return ()

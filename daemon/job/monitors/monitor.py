@@ -1,8 +1,8 @@
 """Defines the interface of a monitor.
 
 To add a monitor, write a class with the method `add`, and add it to the list in
-`daemon.job.monitors.monitors.Monitors`. A `Meter` also sees the phases of a round; it is listed in
-`daemon.job.training.loop`.
+`daemon.job.monitors.monitors.Monitors`. A `Meter` sees the phases of a round instead; it is listed
+in `daemon.job.training.loop`.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ SideWork = Callable[[], Awaitable[None]]
 
 
 class Meter:
-    """A monitor that measures something while a round runs, and changes no model. A round calls
-    these methods in their order; a meter overrides those that it needs."""
+    """Measures something while a round runs, and changes no model. Unlike a `Monitor`, it gives no
+    verdict. A round calls these methods in their order; a meter overrides those that it needs."""
 
     def side_work(self, number: int, *, rests: bool) -> SideWork | None:
         """Return work on the unmixed model, which runs while the messages travel."""

@@ -85,7 +85,6 @@ class Monitors:
         self._show()
 
     def _add(self, result: RoundResult) -> None:
-        """Pass a result to all monitors, without updating the status."""
         self.stop = False
         for monitor in self._monitors:
             self._take(monitor.add(result), result)
@@ -97,7 +96,7 @@ class Monitors:
             if not reason:
                 self.end_warning(kind)
                 continue
-            # A round that is replayed after a restart (`is_restored`) causes no second event.
+            # A replayed round causes no second event.
             if kind not in self._warnings and not result.is_restored:
                 self._report(kind, reason, result.round)
             self._warnings[kind] = reason
@@ -115,12 +114,11 @@ class Monitors:
         self._show()
 
     def _store_or_recall(self, scores: Scores | None) -> Scores | None:
-        """Store and return the scores of a script's final model, because after a restart the script
-        is not there to evaluate again. If `scores` is None, return the stored scores of that model,
-        or None if there are none.
+        """Store and return the `scores` of a script's final model. Without `scores`, return those
+        that are stored for this model, if any: after a restart, the script is not there to evaluate
+        again.
         """
         local = self._local
-        # Identifies the final model, so that stored scores are used only for that model.
         model_key = [local.progress.run, local.progress.position.round]
         if scores is not None:
             local.remember({STORED: json.dumps([model_key, asdict(scores)])})
@@ -175,7 +173,6 @@ class Monitors:
         self._show()
 
     def _report(self, kind: str, reason: Message, number: int) -> None:
-        """Record the event of a warning that has begun in round `number`."""
         self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
@@ -202,7 +199,6 @@ class Monitors:
         progress.health.own_warnings = [*filter(None, [*most_important, *others])]
         progress.health.is_harmed = self._constant.is_harmed
         progress.health.alone_rounds = self.alone_rounds
-        # The reason codes that tell the other members why this peer is slow.
         slow = joined([SLOW[kind] for kind in self._warnings if kind in SLOW])
         if progress.health.slow != slow:
             progress.health.slow = slow

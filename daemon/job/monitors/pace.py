@@ -50,8 +50,7 @@ class Pace:
     has_partners: bool = False  # whether the network has, or had in this run, other training peers
     alone_rounds: int = 0  # successive rounds without another peer's model, up to the last one
     _late_rounds: int = 0
-    # In a job with rounds by the clock: the successive rounds with too few steps to scale the
-    # update up to the common number of steps.
+    # With rounds by the clock: the successive rounds in which the update's scale reached MAX_SCALE.
     _capped_rounds: int = 0
     # The number of rounds between the last two rounds that had another peer's model.
     _rounds_between: int = 0
@@ -75,7 +74,7 @@ class Pace:
         local_s = result.local_s or 0.0
         early_s = result.early_s  # how much earlier half of the partners finished their steps
         self._exchange_rounds = result.exchange_s / (result.round_s or 1.0)
-        # Steps delay a round by at most their own duration; the connection causes the rest.
+        # This peer's steps can explain at most `local_s` of its delay. The rest is due to its line.
         is_late = min(early_s, local_s) > max(LATE_S, LATE_FRACTION * local_s)
         self._late_rounds = self._late_rounds + 1 if is_late else 0
         # In rounds by the clock, a peer with few steps scales its update up, by at most
@@ -115,7 +114,8 @@ class Pace:
 
     @property
     def _local_steps(self) -> str:
-        """Name that setting. A job that names it has the automatic plan only if it says so."""
+        """The name of `training.local_steps` for a remedy. Setting it turns the automatic plan off,
+        so the text adds `plan.auto` where the job would lose its plan."""
         could_lose_plan = may_have_plan(self.job) and not self.job.plan.is_named
         return "training.local_steps" + (" (with plan.auto = true)" if could_lose_plan else "")
 
@@ -131,7 +131,6 @@ class Pace:
         return "gossip.fragments" if self._has_fragments else self.job.algorithm.name
 
     def _alone_reason(self, result: RoundResult) -> Message:
-        """Word the warning that this peer mixes with no other, with its likely cause."""
         are_all_slow = bool(result.slow) and result.slow == result.neighbours
         if result.neighbours == 0:
             remedy = Remedy(
@@ -190,7 +189,6 @@ class Pace:
         )
 
     def _work_reason(self, local_s: float, early_s: float) -> Message:
-        """Word the warning that the neighbours wait for this peer's training."""
         job = self.job
         if job.training.round_s and job.trains_script:
             remedy = "a longer training.round_s: one step or validation of this script takes longer"
@@ -215,7 +213,6 @@ class Pace:
         )
 
     def _steps_reason(self, result: RoundResult) -> Message:
-        """Word the warning that this peer takes too few steps in a round by the clock."""
         problem = Message(
             "records count less than those of others: it manages too few steps in a round"
             f" ({result.steps}) to scale them to the common {result.effective_steps}.",

@@ -27,7 +27,7 @@ class SpectralGap(Meter):
     def __init__(self, setup: Setup, exchange: Exchange) -> None:
         self._setup = setup
         self._exchange = exchange
-        self._epoch: int | None = None
+        self._epoch: int | None = None  # the digest of the members at the last estimate's start
         self._gap: float | None = None  # None before the first estimate, and for a large graph
 
     def report(self, result: RoundResult) -> RoundResult:

@@ -51,7 +51,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     # The merge has a result too, but is not a round.
     if not result.is_merge:
         wait_s = result.wait_s or 0.0
-        # With overlap, this peer trains during a part of the wait, so that part is not lost.
+        # With overlap, this peer trains during a part of the wait, so that time is not lost.
         has_overlap = result.plan is not None and result.plan["overlap"] > 0
         overlap_s = wait_s - result.lost_wait_s if has_overlap else 0.0
         partners_s = progress.waits.end_round(
@@ -76,7 +76,8 @@ async def evaluate_last(
     progress = local.progress
     try:
         evaluation, _ = await learner.call(Evaluate(if_changed=True), Evaluated)
-    # Only warn. A next round would meet the error again, and a pause or the end must go on.
+    # Only warn, because a pause or the run's end must not fail for this. If training goes on, its
+    # next evaluation meets the same error.
     except LearnerFailed as error:
         progress.results.last = None
         local.report(
@@ -93,8 +94,8 @@ async def evaluate_last(
 
 
 def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) -> None:
-    """Show an evaluation as the last model's metrics. If `is_mixed` is true, they also replace the
-    metrics of the last round.
+    """Show an evaluation as the last model's metrics. If `is_mixed` is true, also write them over
+    the last round's metrics after mixing.
     """
     results.last = cast("ModelFigures", evaluation.last) or None
     if not evaluation.last:

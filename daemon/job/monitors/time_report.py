@@ -125,6 +125,7 @@ class TimeReport:
         return ranked[0] if is_clear else None
 
     def _slowest_line(self) -> str:
+        """Name the slow line in words, or the transfers in general if no line stands out."""
         local = self._local
         slowest = self._slowest_sender()
         if slowest == local.overlay.my_id:
@@ -136,7 +137,7 @@ class TimeReport:
         return "the transfers of models"
 
     def _fewer_bytes(self) -> str:
-        """Say what shortens the transfers, or makes them rarer."""
+        """Return the remedy for slow transfers: what makes them shorter or rarer."""
         job = self._job
         local = self._local
         if self._use.trouble:
@@ -167,7 +168,7 @@ class TimeReport:
         return self._job.plan.bits > 0 or (self._has_plan and is_large and waits)
 
     def _upgrade(self) -> str:
-        """Name the partners beside which whole models are sent; '' if there are none."""
+        """Say which members need an upgrade before messages can be compressed; '' if none does."""
         if names := ", ".join(map(self._local.name_of, self._use.without_kernels)):
             return (
                 f"compression needs numba, which cannot be loaded at {names} (see learner.log"

@@ -15,7 +15,7 @@ from daemon.job.monitors.monitor import Meter
 from daemon.job.state.local_peer import LocalPeer
 from learner.protocol.shared_memory import Payload
 
-# These bytes are compared first, because they already differ at nearly all peers.
+# This many bytes are compared first, which is enough to tell nearly all other peers apart.
 FIRST_BYTES = 4096
 # The weights must be equal in this many successive rounds. One round is not enough, because they
 # are also equal while a learning rate starts at 0.
@@ -35,8 +35,8 @@ class Twins(Meter):
         self._rounds: dict[str, int] = {}
 
     async def before_mixing(self, trained: Trained, gathered: Gathered) -> None:
-        """Compare each received message with this round's own, or in an async job with the own
-        message that was swapped for it."""
+        """Compare each received message with this peer's message of the round. An async job has no
+        such message yet, and uses the one that this peer sent in the same exchange."""
         if trained.is_idle:
             return
         own = trained.message
