@@ -12,10 +12,10 @@ Rules kept here:
   that are present. If they are too few, and this owner is not asked about such jobs, the approval
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
-- a job that only has the algorithm dpsgd in place of scaffold keeps the members of the run before,
-  also at its leader. gossipd submits such a job by itself when a member with an older release
-  joins, so a newcomer can cause that change, and must not count because of it;
-- so does a run that this peer's script submits: its owner is not shown who has joined meanwhile;
+- two kinds of job are submitted without the owner seeing who has joined meanwhile, and so keep the
+  members of the run before, even at the leader. One is a run that this peer's script submits. The
+  other only has dpsgd in place of scaffold: gossipd submits it when a member with an older release
+  joins, so a newcomer could otherwise get itself approved;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
@@ -98,7 +98,8 @@ class ApprovalKeeper:
         for peer in members:
             entry = table.get(peer)
             has_left_job = entry is not None and not entry.learner
-            is_revoked = not table.revocations.successor(peer)  # its current id, '' if revoked
+            # `successor` gives the current id, also of a member that never changed its key.
+            is_revoked = not table.revocations.successor(peer)
             if has_left_job or is_revoked or peer in too_old:
                 ineligible.add(peer)
         return frozenset(ineligible)
@@ -129,7 +130,6 @@ class ApprovalKeeper:
     def entries_for_submission(self, posted: PostedJob) -> dict[str, str]:
         """Return the entries to write to the store when the owner submits a job."""
         job = posted.job
-        # Store nothing if the job has no secure sums, or if it keeps the members of the run before.
         if not job.privacy.secure_aggregation or self._replaced_run(job, is_own=True):
             return {}
         members = self._approvable_members(job)
@@ -139,11 +139,8 @@ class ApprovalKeeper:
         return self._member_entries(posted, None if stays_open else members)
 
     def _replaced_run(self, job: Job, *, is_own: bool) -> str:
-        """Return the name of the previous run if `job` inherits that run's approved members;
+        """Return the name of the previous run if `job` keeps its members by the rule above;
         otherwise ''. `is_own` is true if this peer has submitted `job`.
-
-        A job inherits them in two cases: this peer's script has submitted it as a run of an
-        experiment, or it differs from the previous job only by having dpsgd in place of scaffold.
         """
         before = self._loaded
         if before is None:
@@ -159,8 +156,9 @@ class ApprovalKeeper:
         None leaves the approval open."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        # A peer whose updates repeat is bound to the group `approvals.last_sum_members`. Bind it to
-        # the newly approved members instead. An empty group leaves the peer unbound.
+        # A peer whose updates repeat may sum only in the group of its last sum. An approval
+        # replaces that group by the approved members. An open approval clears it, which lifts the
+        # limit.
         bound_group = frozenset[str]()
         if members is not None and self._local.approvals.last_sum_members:
             bound_group = frozenset({*members, self._local.overlay.my_id})
@@ -212,7 +210,6 @@ class ApprovalKeeper:
             if self._board.posted is not None:
                 self._update_approval(self._board.posted)
             needed = self.needed()
-            # Report only if a member is needed that the last check did not have.
             if needed - reported:
                 names = ", ".join(sorted(map(self._local.name_of, needed)))
                 reason = (
@@ -223,7 +220,8 @@ class ApprovalKeeper:
             await self._local.news()
 
     def _update_approval(self, posted: PostedJob) -> None:
-        """Apply key changes, revocations and departures to the approval."""
+        """Remember how well this job protects, and apply key changes, revocations and departures to
+        the approval."""
         local = self._local
         board = self._board
         approvals = local.approvals
@@ -241,8 +239,7 @@ class ApprovalKeeper:
         if not smallest:  # no secure aggregation
             return
 
-        # Gives a member's id after any change of its key, and '' if the member is revoked.
-        current_id_of = local.overlay.members.revocations.successor
+        current_id_of = local.overlay.members.revocations.successor  # gives '' if revoked
         # Update the ids in the group of the last sum. A revoked member stays under its old id,
         # because the group must not change without the owner.
         last_group = frozenset(current_id_of(peer) or peer for peer in approvals.last_sum_members)
@@ -253,8 +250,6 @@ class ApprovalKeeper:
         if approvals.named is None:  # the approval is open
             approvals.not_training = self._outside_study(posted.job, local.able_to_sum())
             return
-        # The approval is closed. Update its ids, drop the revoked members, and set aside the
-        # members that cannot take part now.
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         not_training = self._ineligible(posted.job, approved)
         if approved != approvals.named:  # revocations expire, so the new ids must be stored

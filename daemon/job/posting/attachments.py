@@ -48,7 +48,6 @@ class Attachments:
         return await trio.to_thread.run_sync(self._detach, job)
 
     def _detach(self, job: Job) -> Job:
-        """Detach the columns first, and the code only if the job is still too long."""
         if job.data.columns and _is_too_long(job):
             digest = self._store(job.data.columns)
             job = replace(job, data=replace(job.data, columns={}, attached=digest))
@@ -105,7 +104,7 @@ class Attachments:
         return job_from_table(table, source="the job with its attachments", is_posted=True)
 
     def _load_json(self, digest: str) -> Any:
-        """Return the content of an attachment, None if it is not here. Raises SchemaError."""
+        """Return an attachment's content; None if it is not here. Raises SchemaError."""
         raw = self._read_verified(digest) if digest else None
         if raw is None:
             return None
@@ -158,7 +157,7 @@ class Attachments:
     def _write(self, digest: str, raw: bytes) -> None:
         """Write an attachment atomically, and delete the oldest ones beyond MAX_KEPT."""
         self._folder.mkdir(parents=True, exist_ok=True)
-        write_whole(self._folder / f"{digest}.json", raw, sync="nothing")  # readers check it
+        write_whole(self._folder / f"{digest}.json", raw, sync="nothing")  # reads check the hash
         newest_last = sorted(self._folder.glob("*.json"), key=lambda path: path.stat().st_mtime)
         for path in newest_last[:-MAX_KEPT]:
             remove(path)
@@ -169,7 +168,6 @@ def _is_too_long(job: Job) -> bool:
 
 
 def _describe_attachments(job: Job) -> str:
-    """Say in words which attachments a job has."""
     parts = []
     if job.data.attached:
         parts.append("the meaning of the columns")

@@ -54,7 +54,7 @@ class Authors:
         return proof
 
     def objection(self, offer: JobOffer) -> str:
-        """Verify a job's signature, and return why its author may not submit it, or ''."""
+        """Verify a job's signature, and return the objection to it or to its author."""
         proof = offer.proof
         signed = (offer.version, offer.text, proof.at)
         signer = self._overlay.signer
@@ -74,8 +74,7 @@ class Authors:
         return self.objection_to(own_chain)
 
     def objection_to(self, chain: Chain) -> str:
-        """Return why the owner of this verified certificate may not give orders or submit jobs, or
-        ''."""
+        """Return the objection to the member with this chain, which must be verified already."""
         return self._objection_to_author(read_chain(chain)) if chain else ""
 
     def has_role(self, chain: Chain) -> bool:
@@ -83,9 +82,7 @@ class Authors:
         return not chain or read_chain(chain).role in self._accepted_roles
 
     def _objection_to_author(self, author: Certified) -> str:
-        """Return an objection if the author's role is too low or the author is revoked, or ''."""
-        # A relay only forwards connections. A member of an older release would still pass its jobs
-        # on.
+        # A relay may submit no jobs, but a member of an older release would still pass them on.
         if author.is_relay:
             return f"{short(author.peer_id)} is a relay"
         if author.role not in self._accepted_roles:

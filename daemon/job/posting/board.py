@@ -5,8 +5,7 @@ Two things can keep a job from running here: it is *refused* if the owner's sett
 their reason as a sentence, which is empty if there is none.
 
 Rules kept here:
-- the job with the highest rank wins at every peer, so all peers end with the same job. A void job
-  stays current until any other job replaces it;
+- all peers compare jobs by rank, and so end with the same job;
 - a job from the network is checked as strictly as a job file before it is accepted;
 - a job waits if its secure sums need fewer members than those of the previous job, or if the
   previous job was a closed study and the new job has further recipients. This holds even if the
@@ -61,8 +60,7 @@ class JobBoard:
     ) -> None:
         """Take the owner's settings.
 
-        - `approve`: the setting learner.approve, which says when the owner is asked: "never",
-          "always", or else if a job uses private data or a pretrained model (`why_asked`).
+        - `approve`: the setting learner.approve, which says when the owner is asked (`why_asked`).
         - `is_outside`: returns whether the job is a closed study in which this peer is not a site.
         - `last_group`: returns the sites of this peer's last totals, separated by commas.
 
@@ -93,7 +91,7 @@ class JobBoard:
         self.is_restored = False
         self.own_run = ""  # the run that this peer's owner submitted last; its code is trusted
         self.posted: PostedJob | None = None
-        self.is_void = False  # the author of `posted` was revoked, so any other job replaces it
+        self.is_void = False
 
     @property
     def rank(self) -> tuple[int, str]:
@@ -123,9 +121,10 @@ class JobBoard:
     def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
-        A job can ask the sites to lower their threshold for small cells. An owner who submits such
-        a job approves the lower threshold. The exception is an owner who only repeats the current
-        job's request, and has not approved it for these sites.
+        A job can ask the sites to lower their threshold for small cells. An owner who submits a new
+        request approves it. But the request may just be copied from the current job, which another
+        member may have written. It then counts as approved only if the owner had approved it for
+        the current job, and no site is new.
 
         `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
@@ -237,9 +236,8 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         """Return why a job needs the owner's approval, or '' if it does not."""
-        # The order matters. After a restore, no stored approval counts. An approval of exactly this
-        # run covers everything else. An approval of later versions does not cover a job that
-        # protects less.
+        # The order matters: only an approval of exactly this run covers a job that protects less,
+        # and after a restore not even that.
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
@@ -282,8 +280,8 @@ class JobBoard:
     def allowed_source(self) -> str:
         """Return the current job's data source; OWN without a job, or if that is not allowed.
 
-        Other paths must not even be looked up: for //server/share, Windows logs in to that server
-        as the owner."""
+        A path that is not allowed must not even be looked up: for //server/share, Windows logs in
+        to that server as the owner."""
         if self.posted is None:
             return OWN
         source = self.posted.job.data.source

@@ -37,8 +37,8 @@ class Approval:
     moved_to: str = ""
     lowered_for: str = ""  # `run` if the owner has also approved its lower threshold, otherwise ''
     repeat_of_owner: str = ""  # `run` if the owner has ordered it by job.repeat, otherwise ''
-    # 'yes' if the owner was told that an approval of later jobs also covers a small number of new
-    # records, as it does since 0.6.0; otherwise ''.
+    # 'yes' if a standing approval also covers a few new records in the owner's data; otherwise ''.
+    # Owners are told so since 0.6.0, and their earlier approvals do not cover that.
     covers_growth: str = ""
 
     @property
@@ -53,10 +53,9 @@ class Approval:
 
     def extends_to(self, posted: PostedJob) -> bool:
         """Whether a later run is approved too: it has the same job, or one of the approved kind."""
-        # An approval of a lower threshold is for one run only.
         if self.lowered_for and asked_threshold(posted.job):
             return False
-        # The same job is approved again, unless it is private and so would spend more ε.
+        # A private job would spend more ε. If it has spent none so far, `moved_to` covers it.
         if not posted.job.privacy.active and self.is_for_same_job(posted):
             return True
         if not self.covers_later_jobs:
@@ -66,15 +65,13 @@ class Approval:
         return approved is not None and kind_of(approved) == kind_of(posted.job)
 
     def is_for_same_job(self, posted: PostedJob) -> bool:
-        """Whether a posted job equals the approved one, apart from sites that it leaves out,
-        or from dpsgd in place of scaffold.
+        """Whether a posted job counts as the approved one. It may leave out sites, have dpsgd in
+        place of scaffold, or be another run of the same script and config.
 
         Leaving out sites (`study.without`) needs no new approval, because the owner has approved
         training with as few as `training.min_peers`."""
         if posted.text == self.text:
             return True
-        # Only two kinds of job may differ and still count as the same: one that leaves out sites,
-        # and one for scripts.
         left_out = posted.job.study.without
         if not (left_out or posted.job.trains_script):
             return False
@@ -87,7 +84,6 @@ class Approval:
             return False
         if has_plain_totals(posted.job) and not has_plain_totals(approved):
             return False  # so few sites remain that their totals are no longer masked
-        # The jobs must be equal in everything but the sites that are left out.
         return replace(approved, study=replace(approved.study, without=left_out)) == posted.job
 
 
@@ -130,9 +126,8 @@ def smallest_group(job: Job) -> int:
 def why_asked(job: Job, *, approve: str, private_data: str) -> str:
     """Return why the owner must be asked before another member's job runs here, or ''.
 
-    `approve` is the setting learner.approve: "never", "always", or else the owner is asked if the
-    job uses a base or `private_data` (their source, or '')."""
-    # Code always needs an approval, even with "never".
+    `approve` is the setting learner.approve. `private_data` is the source of the private data that
+    the job would use, or ''."""
     if job.brings_code:
         return f"the job {job.name} brings code that would run on this machine"
     if approve == "never":

@@ -142,8 +142,7 @@ class FinalModels:
         """
         local = self._local
         models = self._models_with_older_members()
-        # By the hash of a model: its holders, each with its rounds. No member can claim more rounds
-        # than the job has.
+        # No member can claim more rounds than the job has.
         holders_by_model: defaultdict[str, dict[str, int]] = defaultdict(dict)
         job_rounds = local.progress.position.rounds
         for peer, model in models.items():
@@ -153,7 +152,7 @@ class FinalModels:
             first_at = min(models[peer].at for peer in holders)
             return sum(holders.values()), -first_at, min(holders)
 
-        # A model whose holders have all trained 0 rounds is no candidate.
+        # This excludes an imported model, which is posted with 0 rounds.
         candidates = [
             holders
             for holders in holders_by_model.values()
@@ -183,7 +182,6 @@ class FinalModels:
             return None
         older_statements = self._of_older_members()
         live = local.trainers.live_others()
-        # Compare with each member that has trained, was interrupted, or is expected to train.
         members = {
             *models,
             *self._statements(),
@@ -249,8 +247,7 @@ class FinalModels:
         counts |= {peer: model.rounds for peer, model in self.posted().items()}
         for peer, earlier in self._continued_rounds(statements.values()).items():
             counts[peer] = min(completed_rounds, counts.get(peer, 0) + earlier)
-        # A member has ended if it has a final statement or a final model. A member without any
-        # statement counts as ended too.
+        # A member without any statement has not trained, and so counts as ended.
         unconfirmed = {peer for peer, statement in statements.items() if not statement.is_final}
         unconfirmed -= self.posted().keys()
         unmixed = self._notices.read(UNMIXED, local.progress.run)
@@ -292,12 +289,12 @@ class FinalModels:
         without restarting its round count.
         """
         local = self._local
-        # `position.earlier` has the model's rounds that this run's round number leaves out. If
-        # there are any, this run has only taken the earlier model, and counts its rounds from 0.
+        # `position.earlier` is above 0 if this run has taken an earlier model, but counts its
+        # rounds from 0.
         if local.progress.position.earlier:
             return {}
-        # The members' statements list each member's part in the earlier model, and so does this
-        # peer's `tally`. The highest number wins.
+        # Each statement, and this peer's tally, lists all members' rounds in the earlier model. If
+        # they disagree, the highest number wins, because it is sorted last.
         parts = [part for statement in statements for part in statement.inherited]
         if (tally := local.contribution.tally) is not None:
             parts += tally.inherited

@@ -42,7 +42,6 @@ def changes_between(approved: Job, job: Job) -> dict[str, str]:
 
 
 def _format_setting(value: Any) -> str:
-    """Format a setting's value as TOML, shortened to MAX_SHOWN characters."""
     text = "nothing" if value is None else toml_value(value)
     return text if len(text) <= MAX_SHOWN else f"{text[:MAX_SHOWN]}…"
 

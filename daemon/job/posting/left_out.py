@@ -43,13 +43,11 @@ class LeftOut:
     def slow(self) -> dict[str, str]:
         """Return the live members that slow down the others, with the reason, by id. Empty unless
         this peer is the leader, and so can change the job."""
-        # `author` is '' if this peer is the leader.
+        # `leader_name` is '' if this peer is the leader.
         return {} if self._local.progress.leader_name else self._reasons_by_member(SLOW)
 
     def on_slow_lines(self) -> set[str]:
-        """Return the members from `slow` whose reason is a connection that is too slow
-        for a round.
-        """
+        """Return the members from `slow` whose connections are too slow for a round."""
         # A member's notice may have several codes, separated by "|".
         codes = self._notices.read(SLOW, self._local.progress.run)
         return {peer for peer in self.slow() if reasons.SLOW_LINE in codes.get(peer, "").split("|")}
@@ -89,7 +87,7 @@ class LeftOut:
         # In a stall, training makes no progress. `is_skipped` says that the others go on meanwhile.
         if (stall := progress.health.stall) is not None:
             return reasons.SKIPPED if stall.is_skipped else reasons.STALLED
-        if progress.status.reason_code:  # the training tasks have set a specific reason
+        if progress.status.reason_code:
             return progress.status.reason_code
         if progress.ending.has_script_ended and progress.state not in DEFAULT_REASONS:
             return reasons.ENDED

@@ -30,7 +30,7 @@ ANNOUNCED_SINCE = 18  # the first protocol version whose members announce their 
 EARLIER_RELEASES = "0.1.0"
 # The protocol version of each release that tells its version, the oldest first.
 PROTOCOLS = {"0.2.0": 18, "0.3.0": 19, "0.4.0": 20, "0.5.0": 21, "0.6.0": 22, "0.7.0": 23}
-# A member that has not announced its version within this time is assumed to run an earlier release.
+# A member that has not announced its release within this time is assumed to be too old to do so.
 # It is a guess at how long a notice travels through a busy network.
 SILENT_S = 30.0
 
@@ -71,17 +71,17 @@ class MemberVersions:
         return protocols | self._link_protocols()
 
     def silent(self) -> set[str]:
-        """Return the live members of unknown version, in a network that passes versions on. They
-        run an earlier release, are linked only to such members, or have just joined."""
+        """Return the live members whose version is unknown. They run an earlier release, are linked
+        only to such members, or have just joined."""
         members = self._local.overlay.members
-        if members.live_count > MAX_PROGRAMS:  # so large a network does not forward these notices
+        if members.live_count > MAX_PROGRAMS:  # no releases are forwarded, so silence says nothing
             return set()
         live = {entry.peer_id for entry in members.live()}
         return live - self.known().keys() - self._link_protocols().keys()
 
     def _link_protocols(self) -> dict[str, int]:
-        """Return the protocol versions of the neighbours, and of former neighbours that announce no
-        release.
+        """Return the protocol versions that links have shown: the current links, and the earlier
+        ones in `_older_links` whose member has neither restarted nor announced a release since.
         """
         overlay = self._local.overlay
         announced = self._announced_releases() if self._older_links else {}  # only to save work
@@ -95,8 +95,6 @@ class MemberVersions:
         return protocols
 
     def _remember_links(self) -> None:
-        """Remember the protocol versions of the neighbours that are too old to announce a
-        release."""
         linked = {}
         for peer, protocol in self._link_protocols().items():
             entry = self._local.overlay.members.get(peer)

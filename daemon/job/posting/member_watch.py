@@ -65,7 +65,6 @@ class MemberWatch:
             await local.news()
 
     def _compute(self) -> Members:
-        """Collect the members' notices and the member table, and pass them to `members_of`."""
         local = self._local
         posted = self._board.posted
         if posted is None or not self._has_learner:
@@ -73,10 +72,8 @@ class MemberWatch:
         job = posted.job
         run = posted.run
         notices = self._notices
-        # With secure aggregation, members whose scripts have ended do not count anyway.
+        # With secure aggregation, ended members do not count towards `training.min_peers`.
         remembers_ended = not job.privacy.secure_aggregation
-        # The topics: REASON says why a member does not train, STATEMENT how much it has trained,
-        # and SCRIPT that it expects to run a script.
         reports = Reports(
             reason_codes=notices.read(REASON, run),
             withdrawals=local.progress.withdrawals,
@@ -120,8 +117,8 @@ class MemberWatch:
         """Return the members whose scripts had ended before this daemon restarted, unless they were
         heard since.
 
-        They are stored, because their notices do not survive a restart of this daemon. If they have
-        left the network, the job would otherwise wait for them to reach `training.min_peers`.
+        Members whose scripts have ended still count towards `training.min_peers`, even after they
+        have left. Their notices do not survive a restart of this daemon, so they are stored.
         """
         if run != self._stored_run or not self._stored_ended:
             return frozenset()

@@ -44,12 +44,14 @@ def outdates(known: Notice, notice: Notice, run: str) -> bool:
         return False
     if known.is_bound:
         return True
-    # An unbound notice about another run may not count, and so must not push one aside that does.
+    # `known` is unbound, so it may be forbidden to replace a bound notice (see the exceptions
+    # above). The earlier `notice` may then still count: if it is bound itself, or if only one of
+    # the two is about the current run.
     return not notice.is_bound and (known.run == run) == (notice.run == run)
 
 
 def prevailing(notices: Collection[Notice], run: str) -> Notice:
-    """Return the one that counts of some notices on one topic. `run` is the current run."""
+    """Of several notices on one topic, return the one that counts. `run` is the current run."""
     bound = max((notice for notice in notices if notice.is_bound), key=_rank, default=None)
     if bound is None:
         return max(notices, key=_rank)
@@ -74,7 +76,8 @@ def _may_replace(notice: Notice, bound: Notice, run: str) -> bool:
     if bound.run in ("", run) and notice.run != bound.run:
         return False
     if is_halt(bound):
-        # One that is only as strict changes nothing, and would lose the protection.
+        # An equally strict notice must not replace it. That notice is unbound, so any further
+        # unbound notice could then lift the halt.
         return _strictness(notice) > _strictness(bound)
     return True
 

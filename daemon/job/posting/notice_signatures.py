@@ -1,7 +1,8 @@
 """Signs and verifies the notices of one job.
 
-Both signatures of a notice name the network, as all do (`overlay.identity.keys`). The one in its
-proof is for older releases, and for the statements in exports. The other one also names the job.
+A notice has two signatures, which both name the network (`overlay.identity.keys`). `job_signature`
+also names the job, so that the notice cannot be copied into another job. The signature in `proof`
+does not; older releases and the statements in exports need that one.
 """
 
 from __future__ import annotations

@@ -40,7 +40,8 @@ def notice_id(notice: Notice) -> bytes:
     """Compute a notice's id: the beginning of the notice's hash, followed by the beginning of its
     certificate chain's hash.
     """
-    # An unbound notice has the id that older releases give it, which lack the last field.
+    # Older releases lack the field `job_signature`. An unbound notice is hashed without it, so that
+    # they compute the same id.
     fields = ("notice", notice.peer, notice.topic, notice.run, notice.text, notice.proof)
     encoded = msgspec.msgpack.encode(notice if notice.is_bound else fields)
     notice_hash = hashlib.sha256(encoded).digest()
@@ -108,7 +109,7 @@ class NoticeTable:
         return self._ids[notice.key]
 
     def with_id(self, identifier: bytes) -> Notice | None:
-        """Return the notice with an id of either form, unless it has been replaced."""
+        """Return the notice with this id, or whose unbound form has it; None if there is none."""
         return self._by_id.get(identifier) or self._by_unbound_id.get(identifier)
 
     def chain_for(self, identifier: bytes) -> Chain | None:
@@ -144,8 +145,8 @@ class NoticeTable:
         del self._by_id[identifier]
         del self._by_unbound_id[notice_id(unbound(notice))]
         self._count(notice, identifier, -1)
-        # Delete the entries that have become empty. A member can invent topics without end, so an
-        # unknown topic must leave nothing behind. A known topic keeps its count of changes.
+        # A member can invent topics without end, so an unknown topic must leave nothing behind. A
+        # known topic keeps its count of changes.
         if notice.topic not in TOPICS and not self._by_topic[notice.topic]:
             del self._by_topic[notice.topic]
             del self.changes[notice.topic]

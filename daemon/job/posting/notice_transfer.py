@@ -25,8 +25,8 @@ A new offer replaces the one before, and a request or page for any other offer i
 A neighbour of an earlier version gets plain `Notice` messages, at most OLDER_PER_S a second.
 
 Rules kept here:
-- a neighbour gets no id of a notice that `daemon.job.state.gate` keeps from it. If it offers such
-  an id, the notice is requested as if it were unknown, so the answer confirms no guess;
+- a neighbour gets no id of a notice that `daemon.job.state.gate` keeps from it. Nor can it learn
+  of such a notice by offering a guessed id (`_answer`);
 - a queue has each (member, topic) once, so it is never longer than the table. The newest go first;
 - all jobs share a neighbour's pauses, because they share its limits (`overlay.links.rate_limits`).
 """
@@ -119,14 +119,13 @@ class NoticeTransfer:
         for peer in [peer for peer in next_offer_at if next_offer_at[peer] <= now]:
             del next_offer_at[peer]
         next_call_at = math.inf
-        # As the receiver: answer the offers that have no answer yet.
+        # As the receiver.
         for peer, incoming in list(self._incoming.items()):
             if peer not in links:
                 del self._incoming[peer]
             elif incoming.request is None:
                 next_call_at = min(next_call_at, self._answer(peer, incoming, now))
-        # As the sender: make the next offer, if the pause is over and no answer is awaited (or the
-        # answer is overdue). If the link still has much to send, only pause again.
+        # As the sender. `repeat_at` is in the future only while an answer is awaited.
         for peer, outgoing in list(self._outgoing.items()):
             if peer not in links or not (outgoing.queue or outgoing.offer):
                 del self._outgoing[peer]
@@ -206,7 +205,6 @@ class NoticeTransfer:
     def on_request(self, peer: str, request: NoticeRequest) -> None:
         """Send the page that a neighbour asks for. Raises WireError."""
         outgoing = self._outgoing.get(peer)
-        # Ignore a request that does not belong to the open offer.
         if outgoing is None or outgoing.offer is None or _checksum(outgoing.offer) != request.offer:
             return
         ids = outgoing.offer.split()
@@ -216,8 +214,6 @@ class NoticeTransfer:
         outgoing.repeat_at = -math.inf
         if not any(request.wishes):  # all wishes are SKIP, which is 0
             return
-        # Build one entry for each offered id, as step 3 of the module's docstring describes. Each
-        # certificate chain is sent at most once in a page.
         entries: list[Notice | None] = []
         chains_sent = set()
         for identifier, wish in zip(ids, request.wishes, strict=True):
@@ -252,8 +248,8 @@ class NoticeTransfer:
         Trio time for the next try is returned. Otherwise the result is infinity.
         """
         ids = incoming.offer.split()
-        # Find the notices that this peer lacks. A notice that the neighbour may not receive is
-        # requested too, so that the answer does not reveal whether this peer has it.
+        # A notice that the neighbour may not receive is requested even if it is here, so that the
+        # answer does not reveal whether this peer has it.
         wanted = set()
         for identifier in ids:
             notice = self._table.with_id(identifier)
@@ -261,13 +257,11 @@ class NoticeTransfer:
                 wanted.add(identifier)
             elif peer in self._outgoing and identifier == self._id_for(peer, notice):
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
-        # If another neighbour's page will bring one of these notices, wait for that page first.
         for other in self._incoming.values():
             until = min(incoming.deadline, other.deadline)
             if now < until and not wanted.isdisjoint(other.wanted):
                 return until
 
-        # Say for each id whether to send the notice, and whether with its chain.
         wishes = bytearray()
         for identifier in ids:
             if identifier not in wanted:
@@ -310,7 +304,6 @@ class NoticeTransfer:
 
 
 def _checksum(offer: NoticeOffer) -> int:
-    """Return the checksum by which a request and a page refer to their offer."""
     return zlib.crc32(offer.ids)
 
 

@@ -99,7 +99,8 @@ class Notices:
         self._overruled = OverruledNotices()
         self.own_notices = OwnNotices(local.store, self.table)
         self._transfer = NoticeTransfer(local, self.table, self._may_send)
-        # The notices to forward, with the neighbour that sent each; '' for this peer's own.
+        # Each (member, topic) has a *pause* of PASS_S after it was forwarded.
+        # The notices to forward, each with the neighbour that sent it; '' if all are to get it.
         self._to_forward: dict[Key, str] = {}
         # The same, for the notices that wait for the end of their pause.
         self._held: dict[Key, str] = {}
@@ -213,7 +214,6 @@ class Notices:
     def send(self, notice: Notice, *, at_once: bool = False) -> None:
         """Queue a notice from `signed` for all members. With `at_once`, send it now, even during
         its topic's pause."""
-        # Keep a list of this peer's binding notices, by which `_is_lost` later recognizes them.
         if topic_named(notice.topic).is_binding:
             try:
                 self.own_notices.add(notice)
@@ -231,8 +231,7 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
-                # This peer has signed the notice, and does not remember that. Report this possible
-                # restore from a snapshot, but only if the signature is real.
+                # Verify first, so that a neighbour cannot fake a restore from a snapshot.
                 if self._is_lost(notice):
                     self._signatures.verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
@@ -302,8 +301,6 @@ class Notices:
         while True:
             self._has_work = trio.Event()
             self._forward()
-            # Sleep until there is new work, until the next offer or request is due, or, if notices
-            # are held, until the earliest pause ends.
             pause_ends = next(iter(self._paused_until.values())) if self._held else math.inf
             with trio.move_on_at(min(pause_ends, self._transfer.advance())):
                 await self._has_work.wait()
@@ -313,8 +310,6 @@ class Notices:
         now = trio.current_time()
         while self._paused_until and next(iter(self._paused_until.values())) <= now:
             self._end_pause(next(iter(self._paused_until)))
-        # Hold a notice whose (member, topic) is in its pause. Forward the others, except to the
-        # neighbour that sent them, and begin a pause for each.
         senders = self._to_forward
         self._to_forward = {}
         for key, sender in senders.items():
@@ -323,7 +318,6 @@ class Notices:
             elif (notice := self.table.get(key)) is not None:
                 self._paused_until[key] = now + PASS_S
                 peers = [peer for peer in self._local.overlay.links if peer != sender]
-                # Up to this number of members, the notice is sent without an offer.
                 max_flooded_members = MAX_PROGRAMS if notice.topic in URGENT else MAX_FLOODED
                 self._pass_on(
                     notice, peers, without_offer=self._local.network_size <= max_flooded_members
@@ -347,9 +341,6 @@ class Notices:
                 self._local.send(peer, notice)
 
     def _may_send(self, peer: str, notice: Notice) -> bool:
-        """Whether a neighbour may get a notice. That depends on the gate (`daemon.job.state.gate`),
-        the neighbour's protocol version, and MAX_PROGRAMS.
-        """
         overlay = self._local.overlay
         is_frequent_topic = notice.topic in (PROGRAM.name, FINAL.name)
         is_forwarded = notice.peer != overlay.my_id
@@ -362,7 +353,8 @@ class Notices:
         """Restore what was stored before a restart."""
         self.table.restore(self._local.store)
         self._overruled.restore(self._local.store)
-        # Protect what this peer has decided under an older release.
+        # A withdrawal or stop that this peer has signed under an older release is unbound. Bind it,
+        # so that no unbound notice can lift it.
         for topic in HALTS:
             if (own := self.own(topic)) is not None and is_halt(own) and not own.is_bound:
                 self.table.add(self._signatures.bind(own))
@@ -401,8 +393,9 @@ class Notices:
         if halt.key != (overlay.my_id, WITHDRAWAL.name):
             log.warning(NOT_LIFTED, self._local.name_of(halt.peer), halt.text)
         elif overlay.signer.knows(overlay.members.me):
-            # Older peers believe the later notice. A stop is not repeated like this, because
-            # another author may have resumed the job.
+            # It is this peer's own withdrawal. Older peers believe the later notice, so post the
+            # withdrawal again. An order to stop is not repeated like this, because another author
+            # may have resumed the job since.
             self.post(halt.topic, halt.text)
 
     def _choose(self, key: Key, candidates: list[Notice], run: str) -> None:

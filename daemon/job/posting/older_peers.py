@@ -77,9 +77,8 @@ def _unknown_combinations(version: int, job: Job) -> list[str]:
     if version < 18 and job.training.delay and not job.trains_script:
         unknown.append("training.delay without a training script")
     if 16 <= version < 18 and job.training.best_by in METRICS and not job.trains_script:
-        # These versions do not compute that metric.
+        # These versions have the setting, but do not compute that metric.
         unknown.append(f"training.best_by={job.training.best_by}")
-    # These two functions list the job's combinations of settings that such old versions refuse.
     if version < 13:
         unknown += added_in_13(job)
     elif version <= 17:

@@ -44,7 +44,7 @@ class Orders:
 
     def give(self, order: str) -> None:
         """Send an order to all peers. Raises MayNotSubmit."""
-        if reason := self._authors.own_objection():  # why this peer may not submit jobs, or ''
+        if reason := self._authors.own_objection():
             raise MayNotSubmit(reason)
         # Date the order after the last one, so that it counts even if this clock is behind.
         after = max((notice.proof.at for notice in self._valid(ORDER)), default=0)
@@ -82,7 +82,8 @@ class Orders:
             local.report("job.ordered", {"order": order, "from": author})
 
     def _warn_of_overruled(self, counting: Notice) -> None:
-        """Log each order of another author that older peers obey, and this peer does not."""
+        """Log, once each, the later unbound orders that would lift the order `counting`. Older
+        peers obey them, and this peer does not."""
         overruled = [order for order in self._valid(ORDER) if would_lift(order, counting)]
         for order in overruled:
             if order not in self._overruled:
@@ -109,5 +110,4 @@ class Orders:
     def _valid(self, topic: Topic[str]) -> list[Notice]:
         """Return the current run's notices on a topic from members that may give orders."""
         orders = self._notices.about(topic.name, self._local.progress.run)
-        # `proof.chain` has the sender's certificates, which name its role.
         return [notice for notice in orders if not self._authors.objection_to(notice.proof.chain)]

@@ -1,6 +1,9 @@
-"""Keeps the notices that do not count now, but may after a further notice or in the next run.
+"""Keeps the notices that do not count now, but may count later (`notice_forms`).
 
-`notice_forms.outdates` leaves at most two of them for each member and topic. Those about
+For example, an unbound notice about the next run cannot replace a bound one about the current run.
+It counts once that next run begins.
+
+`notice_forms.outdates` leaves at most two such notices for each member and topic. Those about
 withdrawals and orders are stored, so that a restart loses no withdrawal and no stop.
 """
 
@@ -29,7 +32,7 @@ class OverruledNotices:
         return self._text_bytes + len(notice.text) <= MAX_BYTES
 
     def put(self, key: Key, notices: Sequence[Notice]) -> None:
-        """Replace those of one member and topic."""
+        """Replace the overruled notices of one member and topic."""
         before = self.by_key.pop(key, ())
         if notices:
             self.by_key[key] = notices

@@ -58,7 +58,7 @@ class OwnNotices:
         return notice.proof.at >= oldest_at and _entry_of(notice) not in entries
 
     def _entries(self, notice: Notice) -> list[Entry]:
-        """Return the entries on a notice's topic, the oldest first."""
+        """Return the entries on a notice's topic, the oldest first. The list is never empty."""
         if notice.topic in self._unsaved:
             return self._unsaved[notice.topic]
         if stored := self._store.get(_key(notice.topic)):

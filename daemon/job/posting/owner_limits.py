@@ -23,7 +23,7 @@ class OwnerLimits:
     """The owner can change these while the daemon runs."""
 
     allowed: frozenset[str]  # the code, files and downloads of this machine that jobs may use
-    source: str  # this peer's own data source; if it has one, the job's is not checked
+    source: str  # this peer's own data source, or ''; it replaces the job's, which needs no check
     only_private: bool  # refuse jobs without differential privacy (privacy.require)
     only_masked: bool  # refuse jobs without secure aggregation (privacy.secure_aggregation)
     code: str  # whether to ask about a job that brings code, or refuse it (learner.code)
@@ -68,7 +68,6 @@ class OwnerLimits:
         return NO_MESSAGE
 
     def _size_refusal(self, job: Job) -> Message:
-        """Return a reason if the job's pretrained model is larger than the owner allows."""
         base = job.base
         limit = self.max_base_gb
         if base is None or base.size <= 1e9 * limit:
@@ -129,5 +128,4 @@ class OwnerLimits:
 
 
 def _lacks_study(job: Job) -> bool:
-    """Whether the job computes totals, and the study package is not installed."""
     return has_totals(job) and not has_study()

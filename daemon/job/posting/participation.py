@@ -28,8 +28,8 @@ class JobEntry:
     """A member's entry for an added job that it trains.
 
     - `number`: the index of its part of a shared data set; −1 if it has none.
-    - `restarts`: how often the member has restarted in this job. It is counted so that sums over
-      all peers restart too.
+    - `restarts`: how often the member has restarted in this job. Some algorithms keep a sum over
+      all peers, which must begin anew then (see `epoch` in `exchange.rounds`).
     """
 
     number: int = -1
@@ -75,7 +75,6 @@ class Participation:
         return self._announced.get(job, {})
 
     def _update(self) -> None:
-        """Rebuild the caches if a notice or the member table has changed."""
         versions = (self._notices.version(JOBS.name), self._members.version)
         if versions == self._cached_versions:
             return

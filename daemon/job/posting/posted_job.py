@@ -58,7 +58,7 @@ class PostedJob:
 
     @property
     def rank(self) -> tuple[int, str]:
-        """The job with the highest rank wins."""
+        """Orders the jobs by version; the digest breaks a tie in the same way at all peers."""
         return self.version, self.digest
 
     def brief(self) -> JobBrief:

@@ -116,22 +116,21 @@ class ProvenanceKeeper:
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
-        # The table of runs keeps the writes that failed because the disk was full. An empty write
-        # tries them again.
+        # This is called regularly, so also retry the run table's writes that have failed on a full
+        # disk. An empty write does that.
         local.run_table.put({})
         posted = self._posted
         tally = local.contribution.tally
         if posted is None or tally is None:
             return
-        # The provenance is full, and more peers train than fit, if this one is counted too.
+        # Record a gap if the provenance is full, and the peers that train, with this one, do not
+        # all fit into it.
         if (
             len(self._kept.signed) >= MAX_SIGNED_SITES
             and local.trainers.count_others() >= MAX_SIGNED_SITES
         ):
             local.contribution.add_gaps(MANY)
 
-        # Go through the others' statements only if something has changed that affects which of them
-        # belong in the provenance.
         versions = (self._notices.version(STATEMENT.name), local.overlay.members.version)
         inputs = (versions, tally.has_received, tally.is_taken, tally.model_sha256)
         if inputs != self._last_inputs:
@@ -175,7 +174,6 @@ class ProvenanceKeeper:
             while provenance.run == run and self._awaits_final_statements(provenance):
                 await self._local.news()
                 provenance = self.current()
-        # If `run` is not (or no longer) the current run, its provenance is in the store.
         if provenance.run == run:
             return provenance
         return read_kept(self._local.store, run).provenance(run)
@@ -259,9 +257,6 @@ class ProvenanceKeeper:
         if previous is not None:
             # A frozen provenance replaces a final statement only by one about its own model.
             return not is_frozen or has_same_model or not previous.read().is_final
-        # The site is new. If there is room, accept it for one of three reasons: it has ended with
-        # this peer's model; its training may be mixed into this peer's model, which is not final
-        # yet; or it has contributed to the model that this peer has adopted.
         if len(provenance.signed) >= MAX_SIGNED_SITES:
             return False
         may_be_mixed_in = not is_frozen and tally.has_received and statement.is_shared
@@ -282,8 +277,7 @@ class ProvenanceKeeper:
                 others.append((signed, signed.read()))
         short_ids = makers((statement for _, statement in others), tally.model_sha256)
 
-        # Statements list contributors by short ids. Add the full ids, by which callers look them
-        # up.
+        # Callers look contributors up by their full ids.
         contributors = set(short_ids)
         known_peers = [my_id] + [signed.peer for signed, _ in others]
         for peer in known_peers:
@@ -293,7 +287,6 @@ class ProvenanceKeeper:
         return frozenset(contributors)
 
     def _is_missing_from_adopted_model(self, peer: str) -> bool:
-        """Whether the final model was adopted, and its known contributors do not include `peer`."""
         return bool(self._adopted_contributors) and peer not in self._adopted_contributors
 
     # This peer's statement.
@@ -386,7 +379,6 @@ class ProvenanceKeeper:
 
 
 def _is_renewal_due(previous: Statement, current: Statement, *, at_once: bool) -> bool:
-    """Whether this peer's statement has changed enough to be signed again."""
     if current == previous:
         return False
     # A final statement is renewed only for another model, or when the model is first shared.

@@ -65,20 +65,18 @@ class Readiness:
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
     ) -> None:
-        """`local` is this peer's state in this job, and `first` its state in the network's first
-        job.
-        """
+        """`first` is this peer's state in the network's first job."""
         self._local = local
         self._notices = notices
         self._board = board
         self._first_job = first
-        self._begun_run = local.store.get(BEGUN_RUN_KEY)  # the last run whose study has begun
+        self._begun_run = local.store.get(BEGUN_RUN_KEY)
 
     async def keep(self) -> None:
         """Tell whether this peer is ready, and follow the others, until cancelled."""
         local = self._local
         while True:
-            local.sites.follow()  # applies the changes of the member table
+            local.sites.follow()  # updates which member belongs to which site
             posted = self._board.posted
             if posted is not None and _waits_for_members(posted.job):
                 self._update(posted)
@@ -100,7 +98,6 @@ class Readiness:
         job = posted.job
         # Reserve the sites' names, so that no other member is shown under such a name.
         local.sites.listed.update(site.casefold() for site in job.study.sites)
-        # Describe each site from its member's flags, and from its reason for not training.
         flags = self._notices.read(READY, posted.run)
         flags[local.overlay.my_id] = own_flags
         reason_codes = self._notices.read(REASON, posted.run)
@@ -109,7 +106,6 @@ class Readiness:
         )
         start.others = self._outside_roster(posted, flags, reason_codes)
 
-        # A study begins only once. Store that, so that it does not wait again after a restart.
         if self._begun_run != posted.run and self._may_begin(job, roster, flags):
             self._begun_run = posted.run
             local.remember({BEGUN_RUN_KEY: posted.run})
@@ -133,8 +129,7 @@ class Readiness:
         is_ready = state.is_ready if job.study.sites else state.can_mix
         if not is_ready_for_run or not is_ready or self._board.unapproved:
             return ReadyFlags()
-        # `approvals.named` has the members that the owner has approved for secure sums; None admits
-        # all. If a site's member is not among them, this peer says so with `lacks_members`.
+        # `named` has the members that the owner has approved for secure sums; None admits all.
         if job.privacy.secure_aggregation and local.approvals.named is not None:
             unapproved = local.sites.members_of_all(job.study.expected) - local.approvals.named
             if unapproved:
@@ -171,7 +166,6 @@ class Readiness:
         """Describe where the site `name` stands."""
         members = self._local.sites.members_of(name)
         peer = None
-        # A site must have exactly one member. Several members with its name are an error (TWICE).
         if len(members) == 1:
             peer = members[0]
             standing, detail = self._standing_of_member(
@@ -271,13 +265,11 @@ class Readiness:
         local = self._local
         overlay = local.overlay
         entry = overlay.members.get(peer)
-        # The first case that applies decides.
         if kind := local.progress.withdrawals.get(peer):
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if entry is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        # `members.older` has the members whose releases seem too old for studies. A notice about
-        # this run proves that the member can read the study after all.
+        # `older` is partly a guess. A notice about this run proves that the member can read it.
         if peer in local.members.older and not has_reported:
             return Standing.TOO_OLD, Message(
                 "its gossipd cannot read a job with a roster",

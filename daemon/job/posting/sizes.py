@@ -43,9 +43,10 @@ def _announce_own_size(local: LocalPeer, notices: Notices, posted: PostedJob) ->
     if not (progress.is_ready and progress.data.samples):
         return
     records = progress.data.samples
-    tally = local.contribution.tally  # this peer's training so far; it gets a hash at the end
+    tally = local.contribution.tally
     if tally is not None and tally.model_sha256 and tally.records:
-        # The run has ended. Keep the number that it trained on, even if the data change.
+        # The hash shows that the run has ended. Keep the number that it trained on, even if the
+        # data change.
         records = tally.records
     # `announced` rounds the number, unless the mixing weights need it exactly.
     notices.publish(RECORDS, sizes.announced(posted.job, records), run=posted.run)

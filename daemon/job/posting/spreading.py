@@ -5,9 +5,8 @@ replies with a `JobRequest`, and gets the signed job in a `JobOffer`. A peer tha
 a new job offers it to its other neighbours at once. The board judges the job; this module does the
 storing and sending.
 
-Restoring a snapshot of this peer's disk could undo a decision of the owner. So after such a
-decision, `timeline.mark()` sends all members a signed notice. If they later return such a notice or
-a job that this peer has signed and does not know, it detects the restore (`daemon.snapshots`).
+Restoring a snapshot of this peer's disk could bring back a permission that the owner has ended. So
+`timeline.mark()` follows each such end, and lets this peer detect the restore (`daemon.snapshots`).
 
 The owner makes three kinds of decision:
 - whether a job may train here (`approve`);
@@ -104,7 +103,6 @@ class JobSpreader:
         choice = chosen(job, self._transfer_s(job))
         overlay = self._local.overlay
         with_choice = with_wire(job, choice.wire)
-        # `unknown_to` lists the job's settings that a protocol version does not have.
         if any(unknown_to(overlay.version_of(peer), with_choice) for peer in overlay.links):
             return Choice("fp32", "a neighbour speaks an older protocol version")
         return choice
@@ -127,12 +125,11 @@ class JobSpreader:
         Raises MayNotSubmit, JobRejected or StoreFailed; the current job then does not change.
         """
         try:
-            # If the job is too long, store its columns or code apart, and keep only their hashes.
             job = await self._attachments.detached(job)
         except OSError as error:
             reason = f"the columns cannot be stored: {error.strerror or error}"
             raise StoreFailed(reason) from None
-        self.check_author()  # of the job that is being replaced
+        self.check_author()  # the current job may have become void, which lowers its rank
         self.check_neighbours(job)
         job = self.approval_keeper.with_smallest_group(job)
         posted, approval = await self._sign_and_store(job, is_repeat)
@@ -190,13 +187,11 @@ class JobSpreader:
 
         The options:
         - `later`: the approval also covers later jobs with the same model, data and privacy.
-        - `stays_standing`: an earlier approval of later jobs remains, and covers no more than
-          before.
+        - `stays_standing`: an earlier approval of later jobs remains.
         - `members`: the peer ids of the approved partners in secure sums. None leaves that list
           open, so that members are added as they arrive.
         - `lowers`: also approve the job's request to share statistics of fewer records.
         """
-        # A standing approval is stored as the job's `kind`: its model, data and privacy settings.
         is_standing = later or stays_standing
         # A new standing approval also covers a small growth of the owner's data. One that merely
         # stays covers that only if it did so before.
@@ -212,7 +207,6 @@ class JobSpreader:
         entries = _approval_entries(approval) | {WITHDRAWAL_UNKNOWN: ""}
         entries |= self.approval_keeper.entries_for_approval(posted, members)
         await self._store.in_thread(self._store.put, entries)
-        # The owner has ended a standing approval, which an older snapshot would bring back.
         if self.board.approval.covers_later_jobs and not is_standing:
             self._local.timeline.mark()
         self.board.approval = approval
@@ -256,7 +250,6 @@ class JobSpreader:
         )
         await self._store.in_thread(self._store.put, {PERMITTED: json.dumps(sorted(new_permitted))})
         self._allowed_by_command = new_permitted
-        # An older snapshot would bring the permission back, so its restore must be detected.
         if not allowed:
             self._local.timeline.mark()
         self._apply_allowed_names()
@@ -311,7 +304,6 @@ class JobSpreader:
             return
         self.board.restore(read_offer(offer), own=own == "yes")
         posted = self.board.posted
-        # This peer has changed its key since it submitted the job.
         if own and posted is not None and self._authors.is_signed_with_old_key(posted.proof):
             await self._sign_again(posted)
         self._on_posted()
@@ -388,13 +380,11 @@ class JobSpreader:
         except JobRejected as error:
             self._local.report("job.unreadable", {"from": short(peer), "reason": str(error)[:500]})
             return
-        # The job does not rank higher than the current job.
         if posted is None:
             return
         if objection := self._authors.objection(offer):
             self._local.report("job.unauthorised", {"from": short(peer), "reason": objection})
             return
-        # Report the sign of a restore from a snapshot, with the time of the forgotten signature.
         if self._is_forgotten_own_job(posted):
             self._local.timeline.on_unknown_signature(posted.proof.at)
         previous = self.board.posted
@@ -405,7 +395,6 @@ class JobSpreader:
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
             self._send_on(posted, but=peer)
             return
-        # The usual case: the job starts a new run. Store it, restart the training, and pass it on.
         data = {"from": short(peer), "run": posted.run, "refused": str(posted.refused)}
         self._local.report("job.received", data)
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
@@ -416,8 +405,8 @@ class JobSpreader:
         """Whether a job from a neighbour carries this peer's signature, but is newer than the last
         job that the store knows to have signed. That is a sign of a restore from a snapshot.
 
-        A job that the store knows can also return: after a void job, or if a crash has interrupted
-        `job.add`.
+        The signature alone would prove nothing, because an own job also returns without a restore:
+        after a void job, or if a crash has interrupted `job.add`.
         """
         if posted.brief()["author"] != self._local.overlay.my_id or self.board.is_void:
             return False
@@ -443,7 +432,6 @@ class JobSpreader:
         return _approval_entries(board.approval)
 
     def _send_on(self, posted: PostedJob, *, but: str) -> None:
-        """Offer a job to all neighbours except `but`."""
         for peer in self._local.overlay.links:
             if peer != but:
                 self._offer(peer, posted)

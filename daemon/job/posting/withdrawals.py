@@ -71,7 +71,6 @@ class Withdrawals:
         """Withdraw from the job: stop serving the other members, tell them, and store the decision.
         Raises OSError.
         """
-        # Take effect first, and write the file last, so that a full disk cannot prevent it.
         self._board.withdrawal = kind
         self.cancel_requests()
         self._update()
@@ -108,9 +107,6 @@ class Withdrawals:
         self._refuse_if_withdrawn(was_cancelled=request.cancel_called)
 
     def _refuse_if_withdrawn(self, *, was_cancelled: bool = False) -> None:
-        """Raise FetchFailed if the owner has withdrawn, if the job waits for an approval after a
-        restore, or if the request was cancelled.
-        """
         if was_cancelled or self._board.withdrawal or self._board.is_restored:
             raise FetchFailed("this peer's owner does not take part in the job")
 
@@ -130,9 +126,10 @@ class Withdrawals:
         notice = self._notices.own(WITHDRAWAL.name)
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
             return
-        # Do not reinstate it if the owner has approved the job since the restore, which has cleared
-        # `is_restored`. Nor if the notice is newer than the restore: then the owner has taken it
-        # back since. `stale_at` is the time of the last restore, or 0 if there was none.
+        # The notice says "withdrawn", but there is no file. Either a restore has lost the file, or
+        # the owner has taken the withdrawal back. It is the latter if the owner has approved the
+        # job since the restore, or if the notice is newer than the restore (`stale_at`; 0 without
+        # one).
         has_approved_since = board.approval.run and not board.is_restored
         if has_approved_since or notice.proof.at > stale_at(self._local.store):
             return
@@ -143,9 +140,7 @@ class Withdrawals:
 
     @property
     def is_sent(self) -> bool:
-        """Whether the owner's decision has been announced, and a neighbour is connected to receive
-        it.
-        """
+        """Whether the owner's decision is announced, and there is a link to carry it."""
         return self._is_announced and bool(self._local.overlay.links)
 
     @property
@@ -154,7 +149,6 @@ class Withdrawals:
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
-        """Announce the owner's decision if that is due, and collect the decisions of all owners."""
         # Neighbours treat a notice as forged in two cases, so announce in neither:
         # - it was signed before this peer joined their network. That cannot happen once this peer
         #   has a job, because it then joins no other network;
