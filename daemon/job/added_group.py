@@ -60,7 +60,7 @@ class AddedPeer(LocalPeer):
     claim_spread_s = 2.0
 
     def __init__(self, group: AddedGroup, store: Store, first: LocalPeer) -> None:
-        """`first` is this peer's state in the network's first job."""
+        """Share with the `first` job what exists once for the whole peer."""
         self.group = group
         own_store = PrefixedStore(store, group.job, COMMON)
         events = first.events.of_job(group.job)
@@ -84,8 +84,8 @@ class AddedGroup:
         self._overlay = overlay
         self.job = job
         self._participation = participation
-        self._choice = Choice()  # the kind of mixing graph, such as a ring
-        # The kind of graph and the members for which `follow` has last asked the overlay.
+        self._choice = Choice()  # the job's topology
+        # The topology and the members for which `follow` has last asked the overlay.
         self._wanted: tuple[Choice, frozenset[str]] = Choice(), frozenset()
         self.members = JobMembers(overlay.members, lambda: participation.announced(job))
         self.my_id = overlay.my_id
@@ -119,7 +119,7 @@ class AddedGroup:
         self._overlay.send_note(peer, NOTES.encode(InJob(self.job, body)))
 
     def set_topology(self, choice: Choice) -> None:
-        """Set the kind of the job's mixing graph, and ask for the links that it needs."""
+        """Set the job's topology, and ask for the links that it needs."""
         self._choice = choice
         self.follow()
 
@@ -142,8 +142,8 @@ class AddedGroup:
         self._overlay.average_exactly(but, self.job)
 
     def describe_me(self, *, part: int | None = None) -> None:
-        """Tell all members that this peer has restarted in this job. If `part` is given, also tell
-        them that this is its part of the data.
+        """Tell all members that this peer has restarted in this job, and which `part` of the data
+        it now has, if one is given. No-op if this peer does not train the job.
         """
         own_part = self._job_entries().get(self._overlay.my_id)
         if own_part is not None:

@@ -68,9 +68,8 @@ class Dispatcher:
             return
         if kind == "link.down":
             self._local.greeted_by.discard(data["peer"])
-        # Keep the reports of a neighbour that will be back at once. Forget one that is gone.
         if kind == "link.down" and self._may_return(data):
-            self._local.view.on_lost(data["peer"])
+            self._local.view.on_lost(data["peer"])  # unlike `forget`, this keeps its last notes
         elif kind in ("link.down", "member.dead", "member.expired"):
             self._local.view.forget(data["peer"])
             for exchange in self.exchanges:
@@ -95,7 +94,6 @@ class Dispatcher:
                     self._spreader.on_note(peer, note)
             case TrainState():
                 self._check_round(note)
-                # A neighbour sends its state last, after its notices (see `linked`).
                 local.greeted_by.add(peer)
                 state = note.from_version(local.overlay.version_of(peer))
                 has_restarted = local.view.on_state(peer, state, now)
@@ -124,8 +122,7 @@ class Dispatcher:
                 if is_partner and run is not None and note.run == run.run:
                     run.merging.on_note(peer, note)
             case InJob():
-                # `daemon.catalogue` has already opened the outer envelope. A nested envelope is
-                # ignored.
+                # `daemon.catalogue` has unwrapped the note already, so this is a nested envelope.
                 pass
             case _:  # all other notes are for the exchange
                 is_relevant = self._update_view(peer, note, now)
@@ -151,7 +148,7 @@ class Dispatcher:
         if not isinstance(note, Announce):
             return True
         self._check_round(note)
-        if view.skips_planned_round(peer, note):  # it would make this peer jump
+        if view.skips_planned_round(peer, note):  # this peer would jump to that round
             self._local.trust.refuse(
                 peer, WRONG_ROUND, f"round {note.round} is announced too early"
             )
@@ -163,9 +160,7 @@ class Dispatcher:
             return False
 
     def _check_round(self, note: TrainState | Announce) -> None:
-        """Raise WireError for a round beyond the job's last round. Such a round would mislead all
-        peers.
-        """
+        """Raise WireError for a round beyond the job's last one, which peers must not follow."""
         posted = self._spreader.board.posted
         if posted is None or note.run != posted.run:
             return
@@ -194,10 +189,10 @@ class Dispatcher:
                 await local.news()
 
     def linked(self, peer: str) -> None:
-        """Tell a new neighbour the current job and this peer's state of training.
+        """Tell a new neighbour the current job and the notices, and then greet it.
 
-        The state is sent after the notices. So when the state arrives, the neighbour has seen its
-        own old notices, and knows whether it was restored from a snapshot.
+        The greeting comes last. When it arrives, the neighbour has got its own earlier notices
+        back, which show whether it was restored from a snapshot (`daemon.snapshots`).
         """
         self._spreader.on_linked(peer)
         self._notices.on_linked(peer)

@@ -67,12 +67,12 @@ class State(enum.StrEnum):
 
     @cached_property
     def is_ready(self) -> bool:
-        """Whether the peer has loaded the run, and nothing but a transfer holds it back."""
+        """Whether the peer has finished, is active, or only waits for its neighbours' model."""
         return self.takes_part or self.is_finished
 
     @cached_property
     def can_mix(self) -> bool:
-        """Whether the peer is ready, and has the model. It then counts towards `min_peers`."""
+        """Whether the peer is active or has finished. It then counts towards `min_peers`."""
         return self.is_active or self.is_finished
 
     @cached_property
@@ -169,8 +169,8 @@ def status_of(
         return obstacle
     if pause:
         return Status(State.PAUSED, Message(pause))
-    # A failure that may recur stays visible during the next attempt. Otherwise the restarts would
-    # hide it.
+    # A failure is shown until the next learner starts. One that may recur stays until that learner
+    # makes progress, or else a series of restarts would hide it.
     if failure is not None and (activity is None or (failure.may_recur and activity.is_first)):
         return failure.status
     if activity is not None:

@@ -97,8 +97,7 @@ class LocalJob:
     ) -> None:
         """Build the components of the job.
 
-        - `config`: this job's settings and its id.
-        - `start_learner`: opens a learner process.
+        - `config`: the owner's settings for this job, and its id.
         - `places`, `bases`: the right to run a learner, and the directory of bases. All jobs of
           this peer share them.
         - `protocols`: returns the members' protocol versions.
@@ -139,14 +138,10 @@ class LocalJob:
             first,
         )
         self.board = self.spreader.board
-        # Decides which members are approved as partners in secure sums.
         self.approval_keeper = self.spreader.approval_keeper
-        # Chooses the settings that the leader has left to gossipd.
         self.defaults = Defaults(local, self.notices, self.board, protocols)
-        # What the study package adds to the job, such as its totals.
         self.extension: Extension = make_extension(local, self.notices, self.board, config)
-        # What the members tell each other about a run: who has withdrawn, who does not train, who
-        # has contributed, which final model each has, who is ready, and whether to end early.
+        # What the members tell each other about a run.
         self.withdrawals = Withdrawals(
             local, self.notices, self.board, config.data_dir, first or local
         )
@@ -174,8 +169,7 @@ class LocalJob:
             self.extension,
             self.experiments,
         )
-        # For training scripts: whether a script is expected, what it waits for, which run it
-        # belongs to, and the earlier runs that this peer has missed.
+        # For training scripts.
         self.expected_script = ExpectedScript(
             local,
             self.notices,
@@ -308,8 +302,7 @@ class LocalJob:
         members that separately, as a `Choice`.
 
         - `is_repeat`: the owner repeats the job on purpose.
-        - `script`: given if this peer's script submits its fit of the template. If the fit changes
-          nothing in the current run, or comes too late, the current run stays.
+        - `script`: given if this peer's script submits its fit of the template.
         - `copy_of`: the run of which `job` is a copy. The copy is rejected if another run has
           replaced that run.
         """
@@ -319,9 +312,7 @@ class LocalJob:
             runs = await trio.to_thread.run_sync(saved_runs, self.config.data_dir, related)
             if copy_of and copy_of != self.run:
                 raise JobRejected("another job was submitted meanwhile, and that one stays")
-            # Step 2: note the template for later runs. Then complete the job with its wire format
-            # and its algorithm. An owner's job that continues the current run also gets that run's
-            # fit, because the peers would otherwise train to the default length.
+            # Step 2: derive the template for later runs, and fill in what the job leaves open.
             is_by_script = script is not None or bool(copy_of)
             template = self.templates.after(job, is_by_script=is_by_script)
             if not is_by_script:
@@ -329,9 +320,9 @@ class LocalJob:
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
-            # Step 3: a script's fit starts no new run if the current run has the same settings, or
-            # if that run has trained a round already. The exception is `replaced_run`, which the
-            # script was told to replace even by an equal job.
+            # Step 3: keep the current run if a script's fit changes nothing, or if it comes after
+            # that run has trained. This does not apply if `run_finder` has told the script to
+            # replace the current run.
             if script is not None and current and current.run != self.run_finder.replaced_run:
                 if current.job == job:  # only announce the choices, with the length unchanged
                     length = (self.defaults.current() or choice).length
@@ -342,7 +333,8 @@ class LocalJob:
             # Step 4: refuse a job that cannot continue the saved run, and otherwise post it.
             if reason := why_not_continued(job, runs):
                 raise JobRejected(reason)
-            # The length that the owner wrote travels in the `Choice`, and not in `length_keys`.
+            # `length_keys` says which settings of the run length the owner wrote. The members learn
+            # that from the `Choice`, so the posted job goes without it.
             choice = replace(choice, length=written_length(template))
             posted = await self._post(replace(job, length_keys=None), choice, is_repeat=is_repeat)
             self.templates.on_submitted(posted, template)
@@ -362,15 +354,13 @@ class LocalJob:
         return posted
 
     async def _post(self, job: Job, choice: Choice, *, is_repeat: bool = False) -> PostedJob:
-        """Submit `job` as a new run, and announce the settings that were chosen for it. Also order
-        the merge at the run's end, unless the job says otherwise.
-        """
+        """Submit `job`, announce its `choice`, and order the final merge if that is needed."""
         posted = await self.spreader.submit(job, is_repeat=is_repeat)
         self.defaults.announce(posted, choice)
         # If the exchange is all or nothing, all peers have the same model anyway.
         can_merge = job.trains and job.can_merge and not exchange_of(job).is_all_or_nothing
-        # A sync job that sets `training.merge` needs no order, because that setting decides. An
-        # async job always needs the order (`LocalPeer.ends_with_merge`).
+        # A sync job that sets `training.merge` follows that setting. All other jobs merge only if
+        # they are ordered to (`LocalPeer.ends_with_merge`).
         if can_merge and (not job.training.merge or job.training.mode == "async"):
             self.orders.merge()
         return posted
@@ -407,8 +397,8 @@ class LocalJob:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
-            # A restore from a snapshot must not undo the withdrawal unnoticed. Neighbours return
-            # this notice before those of any added job, so it reveals the restore first.
+            # The withdrawal's notice would reveal a restore too. But the mark travels in the first
+            # job, whose notices the neighbours return before those of any added job.
             self.local.timeline.mark()
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
@@ -502,7 +492,6 @@ class LocalJob:
     async def _provide(self, peer: str, want: Want) -> Blob:
         """Check that the neighbour may have the blob, get it, and record it for the owner, who can
         see what was sent to whom."""
-        # First the checks. The gate knows which streams this run has, and who may fetch them.
         if self.local.trust.blocks(peer):
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
@@ -513,8 +502,8 @@ class LocalJob:
             if want.scope != self.run:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
-        # Then find the component that has the blob. The first three need no learner: the study's
-        # statistics, the model of an earlier run of a script, and the columns' description.
+        # Three kinds of blob need no learner: the study's statistics, the model of an earlier run
+        # of a script, and the columns' description.
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
         if want.stream.partition(" ")[0] == EARLIER:
@@ -527,7 +516,6 @@ class LocalJob:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
             return blob
-        # Everything else comes from the running training.
         if (run := self._supervisor.current) is None:
             raise FetchFailed("no learner is running")
         blob = await run.provide(peer, want)
@@ -551,12 +539,10 @@ class LocalJob:
         self._supervisor.restart()
 
     def _begin_run(self, posted: PostedJob) -> None:
-        """Set the components up for the run of a newly posted job."""
         local = self.local
         local.added_name = posted.job.name if self.id else ""
         local.closed_group.begin_run(posted.job.study)
-        # List the kinds of message that neighbours may send in this run; the gate refuses all
-        # others.
+        # The kinds of message that may leave this peer in this run, beside those of `ANY_JOB`.
         allowed_messages = (
             exchange_of(posted.job).allowed_messages if posted.job.trains else AllowedMessages()
         )
@@ -572,7 +558,6 @@ class LocalJob:
         # A topology may be the user's own code, which must not be called for a refused job.
         choice = topology_of(posted.job.gossip, may_call=not posted.refused)
         local.overlay.set_topology(choice)
-        # Reset the progress and the status. The leader's name is '' if this peer is the leader.
         author = posted.brief()["author"]
         name = local.name_of(author) if author and author != local.overlay.my_id else ""
         local.progress.begin_run(posted.run, name)

@@ -14,8 +14,9 @@ which fields of `Members` a member with each code appears:
     PREPARING                     x                                          x
     any other, or a withdrawal    x
 
-The last three columns have only `Network.other_learners`. A member that has trained and is away now
-is interrupted too.
+Only members of `Network.other_learners` can get into the last three columns by their code. A member
+is also interrupted if it has trained this run and is no longer live, unless it has ended or
+withdrawn.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class Members:
 
     # Members that count for `training.min_peers`, even without a link to this peer.
     ready: frozenset[str] = frozenset()
-    # Members that do not train. Their models are not averaged, so no peer waits for them.
+    # Members that do not train. Their models are not averaged, so no round waits for them.
     left_out: frozenset[str] = frozenset()
     ended: frozenset[str] = frozenset()  # members whose training scripts have ended
     stalled: frozenset[str] = frozenset()  # members that make no progress
@@ -62,7 +63,6 @@ class Reports:
     # The members that have declined or withdrawn, with the kind of each withdrawal.
     withdrawals: Mapping[str, str] = field(default_factory=dict)
     ready: Set[str] = frozenset()
-    # The members that have trained this run.
     trained: Set[str] = frozenset()
     # The members that expect to run a script (`daemon.job.scripts.expected`).
     with_script: Set[str] = frozenset()
@@ -72,7 +72,7 @@ class Reports:
 
 @dataclass(frozen=True, slots=True)
 class Network:
-    """What the member table says about the members."""
+    """What the member table says. `older` is as in `Members`."""
 
     is_live: Callable[[str], bool]
     # The other live members that have a learner for this job, and are not blocked.
