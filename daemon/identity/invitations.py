@@ -237,20 +237,20 @@ class Registrar:
         # has accepted the ticket, both end: a large job takes long to transfer, and peers that join
         # must not wait for that.
         with trio.move_on_after(ASKING_S) as limit:
-            async with AsyncExitStack() as asking:
+            async with AsyncExitStack() as held_lock:
 
-                async def accepted() -> None:
+                async def on_accepted() -> None:
                     nonlocal is_accepted
                     is_accepted = True
                     limit.deadline = math.inf
-                    await asking.aclose()  # releases the lock
+                    await held_lock.aclose()
                     await accept()
 
-                await asking.enter_async_context(self._asking)
+                await held_lock.enter_async_context(self._asking)
                 for issuer, address in issuer_addresses:
                     try:
                         network = self._overlay.network
-                        return await pass_question_on(network, address, asked, accepted)
+                        return await pass_question_on(network, address, asked, on_accepted)
                     except Unreachable:
                         if is_accepted:
                             reason = "the connection to the ticket's maker was lost: try again"

@@ -145,9 +145,9 @@ class AddedGroup:
         """Tell all members that this peer has restarted in this job, and which `part` of the data
         it now has, if one is given. No-op if this peer does not train the job.
         """
-        own_part = self._job_entries().get(self._overlay.my_id)
-        if own_part is not None:
-            changed = replace(own_part, restarts=own_part.restarts + 1)
+        own_entry = self._job_entries().get(self._overlay.my_id)
+        if own_entry is not None:
+            changed = replace(own_entry, restarts=own_entry.restarts + 1)
             self._participation.announce(
                 self.job, changed if part is None else replace(changed, number=part)
             )

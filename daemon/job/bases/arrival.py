@@ -61,7 +61,7 @@ class Arrival:
         # Recent pairs of a time and the value of `received` at that time.
         self._progress_samples: deque[tuple[float, int]] = deque()
         # When the wait of NEIGHBOURS_S last began.
-        self._last_offer_at = trio.current_time()
+        self._wait_began_at = trio.current_time()
         # When this machine and the Hub were last tried in vain.
         self._machine_at = -math.inf
         self._hub_at = -math.inf
@@ -147,7 +147,7 @@ class Arrival:
             return await self._from_last_source(local, config)
 
         def on_piece(peer: str) -> None:
-            self._last_offer_at = trio.current_time()
+            self._wait_began_at = trio.current_time()
             self._on_progress(local.name_of(peer), neighbours.received)
 
         if await neighbours.attempt(local, on_piece):
@@ -163,9 +163,9 @@ class Arrival:
         self.received = neighbours.received
         self._progress_samples.clear()
         if COMING in neighbours.answers.values():
-            self._last_offer_at = trio.current_time()
+            self._wait_began_at = trio.current_time()
             self.problem = NO_MESSAGE
-        if not is_own and trio.current_time() < self._last_offer_at + NEIGHBOURS_S:
+        if not is_own and trio.current_time() < self._wait_began_at + NEIGHBOURS_S:
             return False
         return await self._from_last_source(local, config)
 

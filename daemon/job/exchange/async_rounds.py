@@ -219,7 +219,9 @@ class AsyncExchange:
         earlier = {exchanged.peer: exchanged.own_message for exchanged in completed}
         return Gathered(
             received,
-            self._weighed(MixingRow(1.0 - math.fsum(weights.values()), weights, earlier=earlier)),
+            self._adjusted_for_idle(
+                MixingRow(1.0 - math.fsum(weights.values()), weights, earlier=earlier)
+            ),
             self._partners,
             waited_s=trio.current_time() - began,
             exchange_s=max(self._edges.duration_s(), *map(view.work_s, training), 0.0),
@@ -227,7 +229,7 @@ class AsyncExchange:
             unweighted_deltas=self._older_pairs.take(),
         )
 
-    def _weighed(self, row: MixingRow) -> MixingRow:
+    def _adjusted_for_idle(self, row: MixingRow) -> MixingRow:
         """Change the weights where this peer or a sender is idle."""
         if self._lags.is_idle and (newest := self._outbox.newest(UNFORGED)) is not None:
             # `follow` replaces an idle peer's model by the mean of the senders' messages, if a

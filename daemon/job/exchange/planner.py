@@ -147,7 +147,7 @@ class Planner:
         return bool(self._own_conditions or self._notes.newest)
 
     @property
-    def _sharing(self) -> Collection[str]:
+    def _last_joint_partners(self) -> Collection[str]:
         """The partners with which the last exchange has made a joint model."""
         return self._mixed_with if self.joint_partners else ()
 
@@ -155,7 +155,7 @@ class Planner:
     def is_turn_begun(self) -> bool:
         """See `PlansTurns`."""
         completed = self._local.progress.position.round
-        notes = [self._notes.newest.get(peer) for peer in self._sharing]
+        notes = [self._notes.newest.get(peer) for peer in self._last_joint_partners]
         return any(note is not None and note.round - note.span == completed for note in notes)
 
     def doubts(self, peer: str) -> bool:
@@ -471,7 +471,9 @@ class Planner:
                 if awaited:
                     with trio.move_on_after(CHECK_S):
                         await local.changed()
-                elif not await self.pauses.wait(partial(self._without_note, self._sharing)):
+                elif not await self.pauses.wait(
+                    partial(self._without_note, self._last_joint_partners)
+                ):
                     return later | self._notes_to_plan_with(partners)
         finally:
             local.progress.waits.wait_for((), trio.current_time())
@@ -488,7 +490,7 @@ class Planner:
         All members must plan from the same notes, although they decide at different moments. So a
         member's note counts even if that member has stopped during this turn.
         """
-        members = {*partners, *self._sharing}
+        members = {*partners, *self._last_joint_partners}
         notes = self._notes.of_exchange(self.exchange_round)
         return {peer: note for peer, note in notes.items() if peer in members}
 

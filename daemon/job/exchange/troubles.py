@@ -49,17 +49,19 @@ class Troubles:
         last one."""
         local = self._local
         # This exchange's troubles, each with the number of exchanges after which it is named.
-        needed = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
-        needed |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
+        named_after = {self._about(peer, WRONG_ROUND): LASTING for peer in sorted(wrong_rounds)}
+        named_after |= {self._about(peer, WRONG_TIMES): LASTING for peer in decision.disbelieved}
         for pair in unlinked:
             names = " and ".join(sorted(map(local.name_of, pair)))
-            needed[Message(NO_LINK.format(names), LINK_REMEDY)] = LASTING_WITHOUT_LINK
+            named_after[Message(NO_LINK.format(names), LINK_REMEDY)] = LASTING_WITHOUT_LINK
         if decision.form == WholeForJoint() and decision.partners:
             names = local.names_of([local.overlay.my_id, *decision.partners])
-            needed[Message(TIE.format(names), TIE_REMEDY)] = LASTING
-        self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in needed})
+            named_after[Message(TIE.format(names), TIE_REMEDY)] = LASTING
+        self._lasted = Counter({trouble: self._lasted[trouble] + 1 for trouble in named_after})
 
-        lasting = [trouble for trouble in needed if self._lasted[trouble] >= needed[trouble]]
+        lasting = [
+            trouble for trouble in named_after if self._lasted[trouble] >= named_after[trouble]
+        ]
         self._count_outsiders(decision, {*training} - {*wrong_rounds})
         for member in sorted(self._differed | self._missed):
             if self._differed[member] >= LASTING:

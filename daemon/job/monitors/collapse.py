@@ -277,7 +277,7 @@ class Collapse:
         if result.evaluation is not None and result.scores is None:
             self._evaluated |= result.evaluation.figures.keys() & self._series.keys()
         metrics = metrics_of(result.to_json())
-        self._take(result.round, metrics)
+        self._add_values(result.round, metrics)
         if not result.is_restored:  # the stored drops are newer than these rounds
             self._judge(result.round, metrics, min_rounds=MIN_ROUNDS)
         return self._verdict()
@@ -287,7 +287,7 @@ class Collapse:
         held_out = {name: value for name, value in metrics.items() if name != TRAINING_LOSS}
         # An unchanged value may come from an earlier round, and then says nothing about this model.
         changed = {name: value for name, value in held_out.items() if value != self._newest(name)}
-        self._take(number, changed)
+        self._add_values(number, changed)
         self._judge(number, held_out, min_rounds=0)
         return self._verdict()
 
@@ -306,7 +306,7 @@ class Collapse:
     def _newest(self, name: str) -> float | None:
         return self._series[name].newest if name in self._series else None
 
-    def _take(self, number: int, metrics: Mapping[str, float]) -> None:
+    def _add_values(self, number: int, metrics: Mapping[str, float]) -> None:
         """Add a round's values to the series of their metrics."""
         for name, value in metrics.items():
             if name not in self._series and len(self._series) < MAX_METRICS:

@@ -48,7 +48,7 @@ class Evaluator:
         # This round's evaluations, before and after the mixing.
         self._before: Evaluated | None = None
         self._after: Evaluated | None = None
-        self._began_at = trio.current_time()  # when the last exchange began
+        self._exchange_began_at = trio.current_time()
         self._next_judged = 0  # selects the neighbour that is judged next
         self._next_judging_at = -math.inf  # the earliest time at which a neighbour is judged again
         local.influence.clear()  # it has the last `Judged` of each neighbour, by peer id
@@ -61,8 +61,8 @@ class Evaluator:
         now = trio.current_time()
         is_due = any(self._evaluations.is_due(number - before, now) for before in range(span))
         self._is_due = done.can_evaluate and is_due
-        turn_s = now - self._began_at
-        self._began_at = now
+        turn_s = now - self._exchange_began_at
+        self._exchange_began_at = now
         is_affordable = not self._trains_script or self._evaluations.affords_comparisons(
             number, turn_s
         )

@@ -87,9 +87,9 @@ class Monitors:
     def _add(self, result: RoundResult) -> None:
         self.stop = False
         for monitor in self._monitors:
-            self._take(monitor.add(result), result)
+            self._apply(monitor.add(result), result)
 
-    def _take(self, verdict: Verdict, result: RoundResult) -> None:
+    def _apply(self, verdict: Verdict, result: RoundResult) -> None:
         """Apply a monitor's verdict, and report each warning that begins."""
         self.stop |= verdict.stop
         for kind, reason in verdict.warnings.items():
@@ -109,8 +109,8 @@ class Monitors:
         if self._trains_script:
             last = self._store_or_recall(last or self._constant.scores)
         result = RoundResult(progress.position.round)
-        self._take(self._constant.end(last), result)
-        self._take(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
+        self._apply(self._constant.end(last), result)
+        self._apply(self._collapse.end(result.round, metrics_of(progress.results.metrics)), result)
         self._show()
 
     def _store_or_recall(self, scores: Scores | None) -> Scores | None:

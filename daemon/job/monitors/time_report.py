@@ -53,7 +53,7 @@ class TimeReport:
         round.
         """
         time_use = self._use
-        upgrade = self._upgrade()
+        upgrade = self._upgrade_advice()
         limit, remedy = self._limit_and_remedy(time_use.limit(is_over=is_over))
         slow_peers = {*time_use.slow_peers, *told_slow} - {self._local.overlay.my_id}
         return {
@@ -99,13 +99,13 @@ class TimeReport:
             case None:
                 return "", ""
             case Limit.TRANSFERS:
-                return self._slowest_line(), self._fewer_bytes()
+                return self._slowest_line(), self._transfer_remedy()
             case Limit.PARTNERS:
                 slowest = next(iter(local.progress.waits.shares_by_peer()), None)
                 # If rounds wait for each other, a partner that gets its models late also ends its
                 # steps late. So the real cause is its line.
                 if slowest is not None and slowest == self._slowest_sender():
-                    return self._slowest_line(), self._fewer_bytes()
+                    return self._slowest_line(), self._transfer_remedy()
                 who = "other peers" if slowest is None else local.name_of(slowest)
                 return f"the steps of {who}", self._submit_with(shorter_waits(self._job))
             case Limit.OWN_WORK:
@@ -136,7 +136,7 @@ class TimeReport:
             return f"the transfers between this peer and {local.names_of(partners)}"
         return "the transfers of models"
 
-    def _fewer_bytes(self) -> str:
+    def _transfer_remedy(self) -> str:
         """Return the remedy for slow transfers: what makes them shorter or rarer."""
         job = self._job
         local = self._local
@@ -144,7 +144,7 @@ class TimeReport:
             return self._use.trouble
         if obstacle := why_no_plan(job):
             remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"
-        elif remedy := self._upgrade():
+        elif remedy := self._upgrade_advice():
             if not self._has_plan:
                 remedy += ", and plan.auto = true in the job"
         elif job.plan.is_fixed:
@@ -167,7 +167,7 @@ class TimeReport:
         waits = (self._use.whole.share or 1.0) < GOOD_SHARE
         return self._job.plan.bits > 0 or (self._has_plan and is_large and waits)
 
-    def _upgrade(self) -> str:
+    def _upgrade_advice(self) -> str:
         """Say which members need an upgrade before messages can be compressed; '' if none does."""
         if names := ", ".join(map(self._local.name_of, self._use.without_kernels)):
             return (
@@ -189,7 +189,7 @@ class TimeReport:
         if self._has_plan and self._local.progress.model.size_bytes >= MIN_MESSAGE_BYTES:
             rate = f"{8e-6 * MIN_RATE:g} Mbit/s"
             return f"{text} (below {rate}), so rounds go on without it; it needs a faster line"
-        return f"{text}, so most rounds go on without it; {self._fewer_bytes()}"
+        return f"{text}, so most rounds go on without it; {self._transfer_remedy()}"
 
     def _longer_rounds(self) -> str:
         training = self._job.training

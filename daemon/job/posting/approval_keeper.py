@@ -159,11 +159,11 @@ class ApprovalKeeper:
         # A peer whose updates repeat may sum only in the group of its last sum. An approval
         # replaces that group by the approved members. An open approval clears it, which lifts the
         # limit.
-        bound_group = frozenset[str]()
+        required_group = frozenset[str]()
         if members is not None and self._local.approvals.last_sum_members:
-            bound_group = frozenset({*members, self._local.overlay.my_id})
-        bound_group -= self._ineligible(posted.job, bound_group)
-        return self._member_entries(posted, members) | last_sum_entry(bound_group)
+            required_group = frozenset({*members, self._local.overlay.my_id})
+        required_group -= self._ineligible(posted.job, required_group)
+        return self._member_entries(posted, members) | last_sum_entry(required_group)
 
     def _member_entries(self, posted: PostedJob, members: Collection[str] | None) -> dict[str, str]:
         """Return store entries that approve `members` and this peer; None leaves the approval

@@ -139,7 +139,7 @@ class JobSpreader:
         self.board.own_run = posted.run
         self._local.report("job.submitted", {"run": posted.run, "name": posted.job.name})
         self._on_posted()  # before sending, so that the log of sent messages has the new run
-        self._send_on(posted, but="")
+        self._send_on(posted, except_peer="")
         return posted
 
     def check_neighbours(self, job: Job) -> None:
@@ -393,13 +393,13 @@ class JobSpreader:
             # The current job was void, and has come back signed with another key. Its run goes on.
             self.board.posted = replace(posted, refused=previous.refused)
             self._local.remember({"job_offer": _encode_offer(posted.offer)})
-            self._send_on(posted, but=peer)
+            self._send_on(posted, except_peer=peer)
             return
         data = {"from": short(peer), "run": posted.run, "refused": str(posted.refused)}
         self._local.report("job.received", data)
         self._local.remember(_job_entries(posted, own=False) | self._move_approval(posted))
         self._on_posted()
-        self._send_on(posted, but=peer)
+        self._send_on(posted, except_peer=peer)
 
     def _is_forgotten_own_job(self, posted: PostedJob) -> bool:
         """Whether a job from a neighbour carries this peer's signature, but is newer than the last
@@ -431,9 +431,9 @@ class JobSpreader:
         board.approval = replace(approval, moved_to=posted.run)
         return _approval_entries(board.approval)
 
-    def _send_on(self, posted: PostedJob, *, but: str) -> None:
+    def _send_on(self, posted: PostedJob, *, except_peer: str) -> None:
         for peer in self._local.overlay.links:
-            if peer != but:
+            if peer != except_peer:
                 self._offer(peer, posted)
 
     def _offer(self, peer: str, posted: PostedJob) -> None:
