@@ -352,7 +352,7 @@ class Membership:
             entry = entries.get(peer)
             if (
                 entry is not None
-                and entry.incarnation == fate.incarnation
+                and entry.incarnation == fate.incarnation < MAX_HEARD_INCARNATION
                 and fate.state is State.DEAD
                 and peer not in stored_fates
                 and peer != self.my_id
