@@ -7,14 +7,13 @@ Rules kept here:
   it, earlier runs included);
 - neighbours with another layout are not asked for their models;
 - while there are donors, the peer does not start from its initial model;
-- if b neighbours may be Byzantine, more than b must agree on a round or a layout, and more than 2b
-  models are needed: the robust average removes the b largest and b smallest values;
+- if b neighbours may be Byzantine (`max_byzantine`), more than b must agree on a round or a layout,
+  and more than 2b models are needed: the robust average removes the b largest and b smallest
+  values;
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
-- of donors that share the joint model of a plan, only one is asked;
 - with an all-or-nothing exchange, the model comes from one donor, and belongs to exactly its own
-  round;
-- a peer whose model has another layout than its neighbours' gets an error and does not train.
+  round.
 """
 
 from __future__ import annotations
@@ -81,9 +80,8 @@ class Bootstrapper:
         counter: RoundCounter,
         has_plan: Callable[[], bool],
     ) -> None:
-        """`configured` and `tensors` are the learner's reply to the command Configure.
-        `goes_first(peer)` returns whether that neighbour's model wins over this peer's, if both
-        begin at the same time (`FirstWeights.goes_first`).
+        """`tensors` has the names and shapes of the model's tensors. For `goes_first`, see
+        `FirstWeights.goes_first`.
         """
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
@@ -91,21 +89,18 @@ class Bootstrapper:
         self._goes_first = goes_first
         self._job = job
         self._has_plan = has_plan
-        self._stage = stage  # shows in the status what this peer is doing
+        self._stage = stage
         self._counter = counter
         self._local = local
         self._learner = learner
         self._run = run
         self._configured = configured
         self._tensors = tensors
-        # The b of the rules above; 0 unless the job uses a Byzantine-robust rule.
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
         self._fragments = model_fragments(job)
-        # If the job fixes the version of the preparation, or a script prepares the data itself,
-        # this peer does not adopt its neighbours' version.
+        # With a script, the version does not matter: it prepares its data itself.
         self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
-        # True in sync mode, where neighbours wait for each other in each round.
         self._is_lockstep = exchange_of(job).lockstep
         self._is_all_or_nothing = exchange_of(job).is_all_or_nothing
 
@@ -113,7 +108,7 @@ class Bootstrapper:
         """Wait a limited time until the neighbours have sent their states of training. A peer
         without a trained model also waits for neighbours that are loading theirs.
 
-        Raises LearnerFailed (layout) if a peer at round 0 has another layout than its neighbours.
+        Then calls `check_layout`, which may raise LearnerFailed.
         """
         view = self._local.view
         with trio.move_on_after(STATES_S):
@@ -128,9 +123,8 @@ class Bootstrapper:
     async def check_layout(self, own_state: TrainState) -> None:
         """Check that this peer's model and preparation fit its neighbours'.
 
-        Raises LearnerFailed of the kind "layout" if this peer is at round 0 and has another layout
-        than its neighbours. Of two peers that begin at the same time, the peer that does not go
-        first has to change.
+        Raises LearnerFailed of the kind "layout" if this peer is at round 0, and `of_other_layout`
+        finds that it has to change its model.
 
         A peer without a trained model first adopts its neighbours' version of the preparation. It
         then raises LearnerFailed of the kind "anew", so that the learner loads the data again.
@@ -154,8 +148,6 @@ class Bootstrapper:
         if version := self._local.view.prepare_otherwise(self._local.train_state()).get(peer):
             own_version = self._local.progress.data.preparation
             return preparation.difference(self._local.name_of(peer), version, own_version)
-        # Fetch the neighbour's list of tensors, to name the exact difference. If that fails, use
-        # the short descriptions of the two layouts.
         try:
             with trio.fail_after(STATES_S):
                 _, peer_tensors = await self._local.overlay.fetch(
@@ -219,14 +211,15 @@ class Bootstrapper:
         return self._donors(min_round=1 if own_state.trained else 0)
 
     def peers_to_follow(self, own_state: TrainState, *, lead: int) -> tuple[str, ...]:
-        """Return `View.peers_to_follow`; empty if all of them may be Byzantine.
+        """Return the peers to follow; empty if all of them may be Byzantine.
+
         `lead` is how many rounds a neighbour may be ahead before this peer counts as left behind.
 
-        In two cases, only neighbours that are ahead are followed. In async mode, slower peers are
-        at earlier rounds anyway. And a peer that has only dropped out of its group, for example by
-        a pause, has no reason to go back.
         """
         peers = self._local.view.peers_to_follow(own_state, lead=lead, rounds=self._rounds)
+        # After a network split, the peers to follow can be at an earlier round. Do not go back in
+        # async mode, where slower peers are behind anyway, or if this peer has only dropped out for
+        # a while, as by a pause.
         if not self._is_lockstep or self._local.progress.position.has_dropped_out:
             peers = {peer: round for peer, round in peers.items() if round > own_state.round}
         return tuple(peers) if len(peers) > self._max_byzantine else ()
@@ -248,9 +241,11 @@ class Bootstrapper:
         return await self.start_from(donors)
 
     async def start_from(self, donors: Sequence[str]) -> int | None:
-        """Start from the average of the donors' models, and stay `bootstrapping` until the loop
-        goes on. Returns the round to continue at, None if too few models arrived or they cannot be
-        used."""
+        """Replace the model by the donors' average. The state is then `bootstrapping` until the
+        loop goes on.
+
+        Returns the round to continue at; None if too few models arrived or they cannot be used.
+        """
         return await self._take_average(donors, then=BOOTSTRAPPING)
 
     async def take_final(self, donors: Sequence[str]) -> int | None:
@@ -260,9 +255,6 @@ class Bootstrapper:
         return await self._take_average(donors, then=TRAINING)
 
     async def _take_average(self, donors: Sequence[str], *, then: Activity) -> int | None:
-        """Replace the model by the donors' average, and then show the activity `then`. Returns the
-        round to continue at; None if that has failed.
-        """
         if len(donors) <= 2 * self._max_byzantine:
             return None
         with self._local.doing(BOOTSTRAPPING):
@@ -275,6 +267,7 @@ class Bootstrapper:
         """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
         round. Returns that round, or None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
+        # Holders all have the same model, so ask only one, and the next one after a failure.
         if holders := self._holders_among(donors):
             donors = [holders[self._failed_downloads % len(holders)]]
         for fragment in self._fragments:
@@ -290,8 +283,6 @@ class Bootstrapper:
             # The algorithm keeps a sum over all peers, as gradient tracking does, and this peer has
             # lost its summand. Publishing a new member entry makes all peers restart that sum.
             self._local.overlay.describe_me()
-        # The model of an all-or-nothing exchange belongs to exactly its own round. Otherwise, go to
-        # the round that the donors have reached by now.
         if self._is_all_or_nothing:
             round = command.round
             self._counter.jump_to(round)
@@ -307,10 +298,12 @@ class Bootstrapper:
     def _holders_among(self, donors: Sequence[str]) -> list[str]:
         """Return the largest group of donors that share a plan's joint model, if there is one."""
         forms = {peer: form_in(self._local.view.newest_form(peer)) for peer in donors}
-        # Right after an absence, no announcement may have arrived yet.
+        # Right after an absence, no donor may have announced a message, so the forms are unknown.
+        # If the plan uses a joint model, assume that all donors hold it.
         if self._has_plan() and not any(map(self._local.view.has_announced, donors)):
             count = len(self._local.overlay.graph.learners())
             return list(donors) if has_joint_model(self._job, count) else []
+        # Donors that hold the same joint model announce equal forms.
         counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
         most_common = max(counts, key=counts.__getitem__, default=None)
         return [peer for peer in donors if forms[peer] == most_common]
@@ -398,12 +391,10 @@ def of_other_layout(
     otherwise None.
 
     That is the case if more than `max_byzantine` neighbours of this run have models, and none of
-    these models fits. A neighbour that does not go first counts only if it has begun before this
-    peer.
+    these models fits. Only neighbours with precedence over this peer count: those that go first,
+    have a trained model, or have begun while this peer has not.
     """
     has_begun = own_state.life.gives_model
-    # Collect the neighbours whose layout takes precedence over this peer's: they go first, or have
-    # a trained model, or have begun while this peer has not.
     states = {
         peer: state
         for peer, state in view.states().items()

@@ -64,7 +64,6 @@ class CatchUp:
             position.drop_out()
         else:
             position.rejoin()
-        # A peer whose model is trained further than the neighbours' takes only their round.
         if (round := bootstrapper.round_of_less_trained(own_state)) is None:
             peers = bootstrapper.peers_to_follow(own_state, lead=1) if own_state.round else ()
             if peers and self._keeps_model(peers):
@@ -105,6 +104,7 @@ class CatchUp:
         peers = self._bootstrapper.peers_to_follow(
             self._local.train_state(), lead=self._exchange.lead
         )
+        # With a plan, do not follow a single neighbour whose round cannot be right.
         return () if len(peers) == 1 and self._exchange.planner.doubts(peers[0]) else peers
 
     def goes_back(self, peers: tuple[str, ...]) -> bool:
@@ -134,9 +134,7 @@ class CatchUp:
     def _keeps_model(self, peers_to_follow: tuple[str, ...]) -> bool:
         """Whether this peer can keep its model when it jumps to the round of the `peers_to_follow`.
 
-        That needs an algorithm that can average models that have trained apart. This peer must also
-        have trained with others before, its model must not be outdated, and one of the peers to
-        follow must still be training.
+        Later rounds must then mix it with theirs, so one of these peers must still be training.
         """
         view = self._local.view
         position = self._local.progress.position

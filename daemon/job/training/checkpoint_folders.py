@@ -1,12 +1,10 @@
 """Lists the runs' checkpoint folders, and decides which earlier model a new run may continue.
 
-The functions that choose among `runs` expect them in the order of `saved_runs`: the most recently
-saved run first.
+All lists of `runs` are in the order of `saved_runs`: the most recently saved run first.
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
   `retention` decides whether a checkpoint keeps its optimizer state;
-- a run's name and job are read from its newest readable checkpoint;
 - a run of a script's experiment continues only an earlier version of that same run;
 - a run with secure aggregation may start from an earlier model only if that is a joint model,
   because a member's own model must stay secret.
@@ -101,8 +99,7 @@ def checkpoint_dir(data_dir: Path, run: str) -> Path:
 
 
 def saved_runs(data_dir: Path, only: Iterable[str] | None = None) -> list[SavedRun]:
-    """Return the runs that have a checkpoint folder, the last saved run first. `only` limits them
-    to these names.
+    """Return the runs that have a checkpoint folder. `only` limits them to these names.
 
     Folders whose names are not run names belong to the user, and are ignored.
     """
@@ -123,7 +120,6 @@ def disk_usage(data_dir: Path, run: str = "*") -> int:
 
 
 def _saved_run(folder: Path) -> SavedRun:
-    """Describe the run in `folder` by its newest checkpoint that can be read."""
     size = disk_usage(folder.parent.parent, folder.name)
     for path in checkpoint_files(folder):
         with contextlib.suppress(OSError, NoCheckpoint):
@@ -181,22 +177,20 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: st
         if saved.metadata is not None
         and (saved.run == run or _may_start_from(saved, job, run, gave_way))
     }
-    # A run resumes from its own checkpoint. Otherwise it starts from the first of `runs` that it
-    # may continue.
     if run in trained:
         return trained[run]
     return next(iter(trained.values()), 0)
 
 
 def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
-    """Whether the `latest` run makes it unnecessary to ever resume the `finished` run. That is so
-    if a resubmission with more rounds would start from the latest run.
+    """Whether the `finished` run will never be resumed, because its job, if submitted again with
+    more rounds, would start from the `latest` run instead.
     """
     job = finished.job
     later = latest.job
     if job is None or later is None or finished.metadata is None or latest.metadata is None:
         return False
-    # A finished run of a script's experiment is never resumed. Other runs have the number 0.
+    # A finished run of a script's experiment is never resumed.
     if job.experiment.number:
         return True
     # The job could not start from the latest model if that would reveal a secret model, or if the
@@ -225,7 +219,6 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
         return _is_same_run_of_experiment(job, earlier) and _has_same_inputs(job, earlier)
     if saved.run != gave_way or earlier is None:
         return False
-    # The job must be the very next version, and the replacement of the one that gave way.
     return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, earlier)
 
 
@@ -244,18 +237,18 @@ def _version_of(run: str) -> int:
 def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
     """Say why `job` must not continue the run `run` of the job `earlier`; '' if it may.
 
-    It must not if that would reveal a model that a closed study or secure aggregation keeps secret.
+    It must not if that would reveal a secret model.
     """
-    # Case 1: the earlier run was a closed study, and more members would get its model now.
+    # The earlier run was a closed study, and more members would get its model now.
     if earlier is not None and (
         new_recipients := job.study.recipients_beyond(earlier.study.recipients)
     ):
         return CLOSED.format(run=run, further=new_recipients)
-    # Case 2: each member has its own model from the earlier run. An all-or-nothing exchange would
-    # give one of these models to all.
+    # Each member has its own model from the earlier run. An all-or-nothing exchange would give one
+    # of these models to all.
     if earlier is None or not exchange_of(earlier).is_all_or_nothing:
         return OWN_MODEL.format(run=run) if exchange_of(job).is_all_or_nothing else ""
-    # Case 3: the earlier run was all or nothing, but layers that were personal would now be sent.
+    # The earlier run was all or nothing, but layers that were personal would now be sent.
     if not set(earlier.model.personal) <= set(job.model.personal):
         return PERSONAL.format(run=run)
     return ""

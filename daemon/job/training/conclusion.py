@@ -76,17 +76,16 @@ class Conclusion:
         self._job = setup.job
         self._has_plan = setup.has_plan
         self._exchange = exchange
-        self._counter = counter  # keeps the round's number, and finds this peer's partners
-        self._ending = ending  # decides whether the run has had its last round
-        self._monitors = monitors  # watches the rounds' metrics, and raises the warnings
-        self._best = best  # keeps the model with the best evaluation
+        self._counter = counter
+        self._ending = ending
+        self._monitors = monitors
+        self._best = best
         self._checkpoints = checkpoints
         self._final_models = final_models  # has the hashes that the members have announced
         # Announces the hash of this peer's model (`post`), and fetches the model that prevails
         # (`take`).
         self._one_model = one_model
-        self._owners = owners  # records which members have trained the run with their scripts
-        # Keeps the last model that all these members have trained, in case one stops early.
+        self._owners = owners
         self._last_complete = last_complete
         self._round_lock = round_lock  # held while a round or the merge changes the model
         self._stage = stage
@@ -94,24 +93,20 @@ class Conclusion:
     async def conclude(self, reason: str, *, is_new_model: bool) -> None:
         """Evaluate, save and report the final model.
 
-        `reason` says why the run has ended early, or is ''. `is_new_model` is true if the model is
-        not the result of a recorded round.
+        `reason` says why the run has ended early, or is ''. `is_new_model` is true if no recorded
+        round has produced the model, so that it has yet to be compared with the best model.
         """
         job = self._job
         progress = self._local.progress
-        # Step 1: evaluate the final model.
         evaluation = await evaluate_last(self._local, self._learner)
         final_figures = self._monitors.final_figures
         final_figures.finish(evaluation, is_alone=self._has_ended_alone)
         if is_new_model and evaluation is not None:
             await self._best.see_final_model(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
-        # Step 2: save the model. The checkpoints of the runs that this run supersedes then need no
-        # optimizer state. Remove it only at this run's first end, and only if saving has worked.
         await self._checkpoints.save()
         if not (self._has_ended_before() or progress.checkpoint.error):
             await trim_earlier_runs(self._local, self._folder)
-        # Step 3: tell the other members which model this peer has, and report the end.
         final = await self._one_model.post()
         self._local.contribution.on_end(final.sha256)
         final_figures.see_model(final)
@@ -121,9 +116,6 @@ class Conclusion:
 
     @property
     def _has_ended_alone(self) -> bool:
-        """Whether this peer lacked partners at the end. `repeats` counts how often it has repeated
-        its last round without any.
-        """
         return self._monitors.is_alone or self._counter.repeats > 0
 
     def _has_ended_before(self) -> bool:
@@ -131,8 +123,8 @@ class Conclusion:
         tally = self._local.contribution.tally
         if tally is None:
             return False
-        # Releases before 0.3.0 kept no tally. If one of them has finished the run, the new tally
-        # has the gap OLDER, and has counted no round.
+        # Releases before 0.3.0 kept no tally. For their runs, a new tally is begun and marked with
+        # OLDER. If it has counted no round since, the run was finished already.
         was_finished_by_old_release = OLDER in tally.gaps and not tally.rounds
         return tally.has_final_model or was_finished_by_old_release
 
@@ -142,17 +134,13 @@ class Conclusion:
         """
         job = self._job
         progress = self._local.progress
-        # Send the others this peer's scores, or learn why they are withheld. If all are to end with
-        # one model, wait briefly for the hashes of their models. Then store who has trained the
-        # run.
+        # Send the others this peer's scores, unless they have to be withheld.
         why_withheld = self._owners.post()
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
-            await self._one_model.until_confirmed()
-        await self._owners.enter()
+            await self._one_model.until_confirmed()  # a short wait for the others' hashes
+        await self._owners.enter()  # stores who has trained the run
         self._last_complete.on_end()
 
-        # The text with which the script is told to finish: why the run has ended, and what is wrong
-        # with its model.
         end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
             end_text = f"{end_text}; {differences}"
@@ -185,7 +173,6 @@ class Conclusion:
 
     async def follow_prevailing_model(self) -> None:
         """Replace this peer's final model whenever another model prevails, until cancelled."""
-        # If the peers are not meant to end with one model, there is nothing to follow.
         if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
             await trio.sleep_forever()
         while True:
@@ -229,15 +216,13 @@ class Conclusion:
         """After a job that this peer finished alone, wait until it can go on with others."""
         local = self._local
         known_finished_alone = self._finished_alone()
-        # The wait ends if there is a partner, a neighbour whose round this peer should jump to, or
-        # a further neighbour that has finished alone, with which this peer can train on.
+        # Two peers that have finished alone can train on together, so a new one ends the wait too.
         while not self._counter.partners() and self._finished_alone() <= known_finished_alone:
             if self._counter.peers_to_follow():
                 return
             await local.changed()
 
     def _finished_alone(self) -> set[str]:
-        """Return the neighbours that have finished this run alone as well."""
         states = self._local.view.states().items()
         return {
             peer

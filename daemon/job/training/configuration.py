@@ -136,7 +136,6 @@ class Configuration:
             job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
-        # Fix the versions of the preparation and of the layer freezing that this run uses.
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
         job = job.prepared_by(preparation).frozen_by(self._local.progress.model.freezing)
         if config.data.source:
@@ -149,7 +148,6 @@ class Configuration:
         self._local.progress.part = part
         # Encoding thousands of columns takes long, and must not delay the heartbeats.
         text = await trio.to_thread.run_sync(job.to_json) if has_many_columns else job.to_json()
-        # The last run that gave way, or ''.
         gave_way = await self._store.in_thread(self._store.get, GAVE_WAY)
         self._site = self._site_in(job)
         return Configure(
@@ -184,8 +182,7 @@ class Configuration:
         return ReadRows(text, self._config.data.source, self._config.own_table(job.name))
 
     async def _remember_private_data(self, posted: PostedJob) -> list[str]:
-        """Return the runs that have trained on the owner's non-public data, and add this run if it
-        does.
+        """Return the runs that have trained on private data, and add this run if it does.
 
         The list is stored, because this peer's data source may be changed later.
         """
@@ -203,24 +200,20 @@ class Configuration:
         peers.
 
         A job with differential privacy continues only runs that had it too. A job that the owner
-        did not approve continues no run that was trained on the owner's non-public data
-        (`runs_on_private_data`). `why_exposed` has further rules.
+        did not approve continues no run that was trained on private data. `why_exposed` has further
+        rules.
         """
         board = self._board
         if saved.run != posted.run and why_exposed(posted.job, saved.job, saved.run):
             return False
-        # A job is trusted if the owner has approved it, or is never asked. A run may always
-        # continue itself, and a trusted job without differential privacy may continue any run.
         is_trusted = board.approve == "never" or board.is_approved(posted)
         if saved.run == posted.run or (is_trusted and not posted.job.privacy.active):
             return True
-        # The remaining checks need the saved run's job. If that is unknown, refuse.
         if (saved_job := saved.job) is None:
             return False
         if posted.job.privacy.active and not saved_job.privacy.active:
             return False
-        # An untrusted job must not get a model that may have learnt from the owner's own data. The
-        # data of a script are unknown, so they count as the owner's own.
+        # A script's data are unknown, so they count as private data.
         was_trained_by_script = saved_job.trains_script and not posted.job.trains_script
         return is_trusted or not (
             was_trained_by_script
@@ -245,8 +238,6 @@ class Configuration:
         """This peer's part of the data set, None if the data set is not partitioned."""
         if job.partition.kind == "none":
             return None
-        # `own` is the part that the owner has set, or None. Without one, this peer claims a part,
-        # and remembers it for its next start. -1 means that no part is remembered.
         own = configured_part(self._config.own_part, job.partition)
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
@@ -316,8 +307,8 @@ class Configuration:
         return dataclasses.replace(configured, notes=(*configured.notes, *notes))
 
     async def _note_data(self, run: str, configured: Configured) -> bool:
-        """Record the learner's description of this peer's data, and report once if the data have
-        changed. Returns whether this call reported a change.
+        """Record the learner's description of this peer's data. Returns whether they have changed
+        in a way that was not reported before.
         """
         local = self._local
         progress = self._local.progress
@@ -356,10 +347,11 @@ class Configuration:
         )
 
     async def _history(self, run: str) -> list[RoundResult]:
-        """The newest stored metrics of a run's exchanges, oldest first."""
+        """Return the stored results of a run's last rounds that had an exchange, oldest first."""
         store = self._store
         await self._local.rounds.write()
         rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
+        # Only a round without an exchange of its own has the key "exchange_round".
         return [RoundResult.from_json(row) for row in rows if "exchange_round" not in row]
 
     async def _inputs_digest(self, run: str, configured: Configured) -> str:
@@ -387,8 +379,6 @@ class Configuration:
 
 
 def _without_held_out_metrics(result: RoundResult) -> RoundResult:
-    """Clear the metrics of a round that was evaluated on other data, so that later rounds are not
-    compared with it."""
     cleared: dict[str, Any] = dict.fromkeys(OF_HELD_OUT)
     return dataclasses.replace(result, **cleared)
 

@@ -1,8 +1,7 @@
 """Chooses this peer's part of a data set that all peers load (`partition`), as in demos.
 
-The peer's configuration can name its part. Otherwise the peer claims the lowest part that no live
-member claims, and publishes the claim in its member entry. If two peers claim the same part, the
-peer with the lower id keeps it. Parts are numbered from 0 here, and from 1 in texts for users.
+The peer's configuration can name its part. Otherwise the peer claims a free part in its member
+entry. Parts are numbered from 0 here, and from 1 in texts for users.
 """
 
 from __future__ import annotations
@@ -63,7 +62,7 @@ def untrained_parts(parts: int, members: Iterable[MemberEntry]) -> list[range]:
 
 
 def must_yield(part: int, me: str, others: Iterable[MemberEntry]) -> bool:
-    """Whether a live member with a lower id claims the same part."""
+    """Whether one of the `others` claims the same part and wins, because its id is lower."""
     return any(entry.part == part and entry.peer_id < me for entry in others)
 
 

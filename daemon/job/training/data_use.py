@@ -40,7 +40,7 @@ async def record_use(local: LocalPeer, board: JobBoard, config: Config, posted: 
     if job.trains_script or (job.statistics.script and not job.trains):
         source = "what the owner's script reads"
     details = {"for": " and ".join(purposes), "data": source, **_approval_of(board, posted)}
-    # The job asks the sites to share statistics that rest on fewer records than usual.
+    # A job may ask for a lower threshold for small cells.
     if requested_threshold := asked_threshold(job):
         is_lowered = board.approval.lowered_for == posted.run
         details["lower_threshold"] = (
@@ -103,7 +103,7 @@ def _approver(data_dir: Path, run: str) -> dict[str, Any]:
     Raises OSError.
     """
     entries = audit.about_run(data_dir, run)
-    # The numbers of the entries whose actions failed afterwards.
+    # An action is logged before it is done. If it fails, a later entry "failed" has its number.
     failed_entries = [
         entry["details"].get("entry") for entry in entries if entry["action"] == "failed"
     ]

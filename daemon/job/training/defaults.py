@@ -55,7 +55,7 @@ from learner.job.plans import leaves_graph, may_have_plan
 from learner.job.settings import Job
 from learner.metadata.totals import has_totals
 
-# How often the members' versions are checked. Their changes do not wake the tasks of an added job.
+# A change of a member's release does not wake the tasks of an added job, so poll.
 POLL_S = 1.0
 # A guess at how long the other peers need to hear that a run gives way, and to save a small model.
 # A peer that is later takes its neighbours' model, as after a crash.
@@ -174,8 +174,6 @@ class Defaults:
         `runs` are the saved runs, the newest first. `script` is given if the leader's script
         submits the job.
         """
-        # The settings of [algorithm] that the job leaves to gossipd, and whether it leaves the plan
-        # to gossipd too.
         open_settings = open_keys(job)
         wants_plan = job.leaves_plan
         is_graph_open = leaves_graph(job)
@@ -184,8 +182,7 @@ class Defaults:
         last_choice = self.current()
         # `algorithm_keys` lists what a job's file has in [algorithm]. It is None without a file.
         is_copy_of_posted_job = job.trains_script and job.algorithm_keys is None
-        # A posted job names everything, so the last choice has to say what was open. A setting
-        # stays open only if the copy has not changed it.
+        # A posted job names every setting, so only the last choice shows which ones were open.
         if is_copy_of_posted_job and posted and last_choice:
             current_algorithm = posted.job.algorithm
             open_settings = tuple(
@@ -213,7 +210,7 @@ class Defaults:
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, counts=lambda peer: True),
         )
-        # Scripts that are written for the Flower framework get no plan.
+        # Scripts for the Flower framework get no plan.
         wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
         return job, Choice(
             open_settings,
@@ -235,19 +232,17 @@ class Defaults:
         return any(state.run == posted.run and state.round for state in states)
 
     def _has_trained(self, posted: PostedJob, runs: Sequence[SavedRun]) -> bool:
-        """Whether the run has begun or has saved a round. The saved round counts while the learner
-        has not loaded its checkpoint."""
+        """Whether the run has completed a round. Before the learner is loaded, only a checkpoint
+        shows that.
+        """
         is_saved = any(saved.run == posted.run for saved in _with_rounds(runs))
         return is_saved or self._has_begun(posted)
 
     def _last_trained(self, runs: Sequence[SavedRun]) -> Job | None:
-        """Return the job of the last script run that has trained. A job that an earlier release has
-        posted is assumed to have trained.
-        """
+        """Return the job of the last script run that has trained."""
         posted = self._board.posted
         is_script = posted is not None and posted.job.trains_script
-        # Prefer the current job, if it has trained, or is of an earlier release and so has no
-        # choice. Otherwise take the newest saved run of a script.
+        # A job without a choice comes from an earlier release, and is assumed to have trained.
         if posted and is_script and (self.current() is None or self._has_begun(posted)):
             return posted.job
         saved_jobs = (saved.job for saved in _with_rounds(runs))
@@ -279,13 +274,11 @@ class Defaults:
             # Only a run for which gossipd has chosen scaffold can give way.
             if posted is None or choice is None or not (uses_scaffold and choice.keys):
                 await self._local.news()
-            # At the leader: check regularly whether a member cannot read the job.
+            # This peer is the leader.
             elif posted.run == self._board.own_run:
                 if member := self._excluded_member(posted):
                     await self._give_way(posted, choice, member, save, post)
                 await trio.sleep(POLL_S)
-            # At the other peers: the leader has announced the replacement, so keep a current
-            # checkpoint.
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
                 await self._save_each_round(posted, choice, save)
@@ -317,7 +310,7 @@ class Defaults:
 
         def would_train(peer: str) -> bool:
             entry = local.overlay.members.get(peer)
-            # The table of an added job has only that job's members.
+            # An added job's table lacks the members that have not joined it yet. They may train.
             has_learner = entry is None or entry.learner
             return has_learner and local.closed_group.admits(peer)
 

@@ -54,7 +54,7 @@ class Ending:
         self._few_awaited_since = math.inf
 
     def is_due(self) -> bool:
-        """Whether training ends."""
+        """Whether no further round follows."""
         trained_rounds = self._local.progress.position.round + self._counter.repeats
         # `monitors.stop` is set if the models have converged, and the job says to stop then.
         is_over = trained_rounds >= self._job.training.rounds or self._monitors.stop
@@ -80,8 +80,6 @@ class Ending:
         """
         local = self._local
         own_state = local.train_state()
-        # `members.ended` have ended their scripts, and `members.left_out` say that they do not
-        # train.
         not_ended = local.trainers.live_others() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(own_state, linked, lead=math.inf)
@@ -105,7 +103,7 @@ class Ending:
             return set()
         awaited = self._final_models.training() | self._may_return()
         robust = self._job.robust
-        # If all awaited members could be Byzantine, wait for them only a limited time.
+        # Byzantine members could delay the merge for ever.
         if robust.active and len(awaited) <= robust.liars:
             now = trio.current_time()
             self._few_awaited_since = min(self._few_awaited_since, now)
@@ -141,7 +139,9 @@ class Ending:
 
     @property
     def is_agreed(self) -> bool:
-        """Whether all peers have agreed to end here."""
+        """Whether the run ends here because of the group: the peers stop early, all scripts have
+        ended, or others have finished with a model that prevails.
+        """
         return self.is_early or self._have_scripts_ended or self._is_outvoted
 
     @property
@@ -166,7 +166,11 @@ class Ending:
     @property
     def _is_outvoted(self) -> bool:
         """Whether others have finished with a model that would prevail, even if all remaining
-        members trained all their rounds (`posting.final_models`)."""
+        members trained all their rounds.
+
+        Models are compared by the sum of the rounds that their members have trained
+        (`posting.final_models`).
+        """
         local = self._local
         job = self._job
         finished = {
@@ -181,20 +185,19 @@ class Ending:
         holders = self._final_models.prevailing()
         tally = local.contribution.tally
         rounds_left = job.training.rounds - local.progress.position.round
-        # The most rounds that a competing model could collect: this peer's, and those of all
-        # members that still train.
+        # A competing model gets its highest sum if this peer and all members that still train
+        # complete all rounds.
         max_competing_rounds = rounds_left + (tally.rounds if tally else 0)
         max_competing_rounds += job.training.rounds * len(self._final_models.training())
         return sum(holders.values()) > max_competing_rounds and not finished.isdisjoint(holders)
 
     @property
     def _lacks_updates(self) -> bool:
-        """Whether too few members can still add an update for a secure sum."""
         local = self._local
         if not self._exchange.is_all_or_nothing:
             return False
         if not local.trainers.have_too_few_updates(self._job.peers_needed):
             return False
-        # Right after a start, the member table may lack members that have trained this run. The
-        # count above misses these, so it holds only if the table knows all awaited members.
+        # That count covers only the table of members. Right after a start, the table may lack
+        # members that have trained this run, so trust the count only if it has all awaited ones.
         return all(local.overlay.members.get(peer) is not None for peer in self._may_return())

@@ -72,8 +72,7 @@ class StudyApproval:
 class Extension:
     """The extra work of a job, beside training. Each method refers to the job's current run.
 
-    This base class does no work, which is right for a job without totals. The study package
-    overrides its methods.
+    This base class does no work, which is right for a job without totals.
     """
 
     # For the job's tasks.
@@ -90,7 +89,7 @@ class Extension:
 
     @property
     def is_complete(self) -> bool:
-        """Whether this peer has the result of the work."""
+        """Whether this peer has the totals."""
         return False
 
     def begin_run(self) -> AllowedMessages:
@@ -100,8 +99,8 @@ class Extension:
         return AllowedMessages()
 
     def on_set_back(self) -> None:
-        """Forget what a backup would not contain. Called when this peer finds that it was restored
-        from a snapshot.
+        """Called when this peer finds that its data directory was restored from a snapshot. Forget
+        all that a backup would not contain.
         """
 
     def last_group(self) -> str:

@@ -34,7 +34,8 @@ REMEDY = (
 
 
 async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> None:
-    """Mark a run as sound if it has taken no private step yet. Call this before the run trains.
+    """Mark a run as sound if it has taken no private step yet, and store the list of the affected
+    runs. Call this before the run trains.
 
     If the mark cannot be written, the run is reported like an affected run.
     """
@@ -46,8 +47,7 @@ async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> No
     if _is_private_and_augmented(job):
         with suppress(StoreFailed):
             await store.in_thread(mark)
-    # Remember the affected runs now, because this run may continue one of them and outlive its
-    # checkpoints.
+    # This run may continue an affected run, and outlive that run's checkpoints.
     if job.privacy.active:
         await store.in_thread(failed_runs, store, data_dir)
 
@@ -55,8 +55,8 @@ async def mark_if_new(store: JobStore, data_dir: Path, run: str, job: Job) -> No
 def failed_runs(store: JobStore, data_dir: Path) -> list[str]:
     """Return the names of the runs whose ε did not hold, in all jobs.
 
-    This reads the store and the headers of checkpoints. It stores what it finds, because the user
-    can delete the evidence.
+    Only a run's checkpoints show whether it had `data.augment`. The user can delete them, so the
+    result is also stored.
     """
     private_runs = {taken.run for taken in store.private_steps()}
     unmarked = {run for run in private_runs if not store.get(SOUND + run)}

@@ -1,7 +1,5 @@
 """Detects a learner that fails repeatedly, so that automatic restarts do not hide the problem.
 
-The supervisor restarts a learner after each failure, and passes the failure to `Failures`.
-
 Rules kept here:
 - REPEATS failures of one run without a recovery between them are reported as a problem;
 - a learner has recovered when it has lived twice as long as the last learners that failed, and has
@@ -81,7 +79,6 @@ class Failures:
         lifetimes_s, failed_rounds = zip(*self._last, strict=True)
 
         def may_fail_again() -> bool:
-            """Whether the learner is still loading, or has yet to pass the rounds that failed."""
             if not progress.is_ready:
                 return True
             return progress.state in WORKING and progress.position.round <= max(failed_rounds)
@@ -92,9 +89,7 @@ class Failures:
         self.forget()
 
     def forget(self) -> None:
-        """Reset the count, because the failures are over or another problem is shown in their
-        place.
-        """
+        """Reset the count, and stop reporting the failures as a problem."""
         self._count = 0
         self._local.progress.health.failing = NO_MESSAGE
         self._last.clear()

@@ -9,8 +9,8 @@ Rules kept here:
 - the first round waits for all members that say that they are preparing, or a short job would end
   without their records. It does not wait for a member that is paused, stopped, blocked or has
   failed;
-- Byzantine members may delay on purpose. So if b members may be Byzantine, the last b members get
-  only as long again as all the others took, and at least STRAGGLER_S;
+- Byzantine members may delay on purpose. So if b members may be Byzantine, and only b are still
+  preparing, the wait goes on for as long as it has lasted, or for STRAGGLER_S if that is longer;
 - the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
   expected (`daemon.job.scripts.expected`). A script that does not come is waited for only once in
   an experiment;
@@ -104,15 +104,14 @@ class FirstRound:
         self._has_roster = bool(job.study.sites)
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
-        # When the wait for preparing members ends; infinite until only possibly Byzantine members
-        # are left.
+        # Infinite until all members that are still preparing could be Byzantine.
         self._preparing_until = math.inf
         self._trains_script = job.trains_script
         # By neighbour: since when it has been fetching the first weights.
         self._fetching_since: dict[str, float] = {}
         self._too_slow: set[str] = set()  # the neighbours about which the owner was warned
         self._experiment = job.experiment.number  # 0 if the run belongs to no experiment
-        self._script_wait_s = job.training.start_wait_s  # the longest wait for expected scripts
+        self._script_wait_s = job.training.start_wait_s
         self.until = math.inf
 
     def sites(self) -> str:
@@ -143,12 +142,10 @@ class FirstRound:
             is_ready = local.trainers.reports_ready(peer) or peer in members.ready
             if is_ready and peer not in members.left_out:
                 local.waited_in_vain.pop(peer, None)
-            # `waited_in_vain` has, by member, the experiment in which its script did not come. Such
-            # a member is not awaited again in that experiment.
+            # `waited_in_vain` has, by member, the experiment in which its script did not come.
             elif local.waited_in_vain.get(peer) != self._experiment:
                 awaited.add(peer)
         self.until = self._began + self._script_wait_s
-        # The time is up. Remember who has not come, for the experiment's next runs.
         if awaited and self._experiment and trio.current_time() >= self.until:
             local.waited_in_vain |= dict.fromkeys(awaited, self._experiment)
         if not awaited or trio.current_time() >= self.until:
@@ -166,15 +163,16 @@ class FirstRound:
             return ""
         fetching = local.trainers.fetching()
         self._fetching_since = {peer: self._fetching_since.get(peer, now) for peer in fetching}
-        # Each neighbour gets FIRST_WEIGHTS_S, plus the time that its fetched bytes would take at
-        # its part of MIN_RATE. So its deadline keeps moving while it is fast enough. Byzantine
-        # neighbours could report false progress, so in a robust job the bytes do not count.
+        # A neighbour's deadline is FIRST_WEIGHTS_S + fetched bytes / required rate, so it keeps
+        # moving while the download is fast enough. The required rate is MIN_RATE / number of links,
+        # because all neighbours of the donor may share its line. In a robust job the bytes do not
+        # count, because a Byzantine neighbour could report false progress.
         deadlines = {}
         for peer, fetched_bytes in fetching.items():
             deadline = self._fetching_since[peer] + FIRST_WEIGHTS_S
             reports_bytes = local.overlay.version_of(peer) >= FETCHES_SINCE
             is_measured = reports_bytes and not self._max_byzantine
-            if is_measured:  # all neighbours of the donor may share its bandwidth
+            if is_measured:
                 size_bytes = min(fetched_bytes, local.progress.model.size_bytes)
                 deadline += size_bytes * len(local.overlay.links) / MIN_RATE
             if now < deadline:
@@ -188,7 +186,6 @@ class FirstRound:
         return f"{local.names_of(deadlines)} {verb} fetching the first weights"
 
     def _name_too_slow(self, peer: str) -> None:
-        """Warn once that a neighbour fetches the first weights too slowly to be waited for."""
         if peer not in self._too_slow:
             self._too_slow.add(peer)
             # The factor 8e-6 converts bytes per second to Mbit/s.
@@ -205,7 +202,6 @@ class FirstRound:
             return ""
         if self._have_others_begun():
             return ""
-        # If only as many members are left as may be Byzantine, set their deadline, once.
         if (
             len(local.members.preparing) <= self._max_byzantine
             and self._preparing_until == math.inf

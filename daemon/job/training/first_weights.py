@@ -9,8 +9,8 @@ Rules kept here:
 - the leader's script is awaited for LEADER_S, and as long as training could not begin anyway;
 - a neighbour that has already begun to train is preferred to both, even by the leader, because
   that neighbour would not change its model;
-- releases before LEADER_SINCE always wait for the member with the lowest id. A peer does the same
-  if the leader is its neighbour and runs such a release;
+- releases before LEADER_SINCE always take the member with the lowest id as the donor. A peer does
+  the same if the leader is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same weights by themselves;
 - with an all-or-nothing exchange, a script's own weights are used only when enough scripts are
@@ -95,15 +95,14 @@ class FirstWeights:
         """
         local = self._local
         began = trio.current_time()
-        # The state now has a layout, by which the others know that a script is attached here.
+        # A state has a layout only once a script is attached, so this tells the others of ours.
         local.send_state()
         if self._job.robust.active and self._job.robust.liars:
             self._keep_own_weights(sha256="")  # any donor could be Byzantine
             return
         own_sha256 = await self._hash()
         while True:
-            # Step 1: if a neighbour has begun, take its weights; prefer the leader. With an
-            # all-or-nothing exchange, try all such neighbours. Equal hashes save the download.
+            # Step 1: if a neighbour has begun, take its weights; prefer the leader.
             begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
             donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
             for donor in donors if is_all_or_nothing else donors[:1]:
@@ -115,9 +114,8 @@ class FirstWeights:
                     local.progress.start.first_sha256 = await self._hash()
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
-            # Step 2: no weights have arrived. Decide whether to wait for another peer's script.
-            # None means not to wait. An all-or-nothing exchange has further reasons to wait, which
-            # also replace a SILENT_WAIT.
+            # Step 2: decide whether to wait for another peer's script. Both None (do not wait) and
+            # SILENT_WAIT are false, so a reason of an all-or-nothing exchange replaces either.
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_given_out(donors) or wait_reason
@@ -127,11 +125,10 @@ class FirstWeights:
             activity = Activity(State.STARTING, wait_reason) if is_starting else None
             with local.doing(activity), trio.move_on_after(RETRY_S):
                 await local.changed()
-        # Step 3: there is no peer to wait for, so this peer's own weights are the first weights.
         self._keep_own_weights(sha256=own_sha256)
 
     def _keep_own_weights(self, *, sha256: str) -> None:
-        """Make this script's weights the first weights. The neighbours get their hash `sha256`."""
+        """Make this script's weights the first weights, and offer the neighbours their hash."""
         self._local.progress.start.first_sha256 = sha256
         self._show("those of this peer's script")
 
@@ -168,7 +165,6 @@ class FirstWeights:
                 await self._learner.call(command, ScriptTold)
 
     def _show(self, text: str) -> None:
-        """Show in the status whose weights this peer starts from, and store that for a restart."""
         self._local.progress.start.first_weights = text
         self._local.remember({STORED: json.dumps({"run": self._run, "text": text})})
 
@@ -195,8 +191,7 @@ class FirstWeights:
             for peer, state in self._local.view.states().items()
             if state.run == self._run
         }
-        # The neighbours whose scripts are attached, and have a model that fits this peer's. A state
-        # has a layout only once a script is attached.
+        # The neighbours whose scripts are attached, and have a model that fits this peer's.
         ready = {peer for peer, state in states.items() if state.layout and own_state.fits(state)}
         if any(states[peer].life is State.BOOTSTRAPPING for peer in ready):
             return SILENT_WAIT  # that peer is fetching a model, so a neighbour of it has begun
@@ -227,9 +222,7 @@ class FirstWeights:
     def _why_wait_for_leader(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
-        """Say why this peer waits for the leader's script; '' if it does not wait. `ready` has the
-        neighbours whose scripts have a model that fits this peer's.
-        """
+        """Say why this peer waits for the leader's script; '' if it does not wait."""
         local = self._local
         overlay = self._local.overlay
         leader = self._leader
@@ -238,7 +231,6 @@ class FirstWeights:
             for member in overlay.members.members()
             if member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
-        # Do not wait for a leader that does not train, is blocked, or runs an older release.
         if leader is None or leader not in learner_ids or local.trust.blocks(leader):
             return ""
         if leader in overlay.links and overlay.version_of(leader) < LEADER_SINCE:
@@ -259,6 +251,5 @@ class FirstWeights:
             return f"{reason}; {present} of at least {needed} peers are here"
         if local.pause:
             return f"{reason}; training is paused {local.pause}"
-        # Otherwise wait at most LEADER_S, and only while the leader's script may still attach.
         may_come = leader in live and (state is None or state.life in EXPECTED)
         return f"{reason}, at most {LEADER_S:g} s" if may_come and waited_s < LEADER_S else ""

@@ -1,7 +1,7 @@
 """Chooses the version of `model.freezing` for a run.
 
-A job can freeze a model's body and train only its head. This version says how a model is divided
-into the two, and the peers of a run should all use the same one:
+A job can freeze a model's body and train only its head. The version says which layer is the head,
+and should be the same at all peers of a run:
 - AS_RELEASED (1), of gossipd 0.1: the head is the layer that was assigned last;
 - BY_OUTPUTS (2): the head is the layer that gives the outputs.
 
@@ -40,7 +40,6 @@ async def choose(local: LocalPeer, posted: PostedJob, runs: Sequence[SavedRun]) 
     if not job.depends_on_freezing or model.freezing:
         return model.freezing
     trained = [saved for saved in runs if saved.metadata and saved.metadata.trained]
-    # The model comes from this run's own checkpoint, or else from an earlier run of the same model.
     continued_runs = [saved for saved in trained if saved.run == posted.run]
     if not continued_runs and job.training.start != "fresh" and not job.trains_script:
         continued_runs = [saved for saved in trained if saved.job and saved.job.model == model]
@@ -81,7 +80,6 @@ def refusal(local: LocalPeer, model: Model) -> str:
 
 
 def _version_in_checkpoint(saved: SavedRun) -> int:
-    """Read the version from a run's newest checkpoint."""
     with contextlib.suppress(OSError, NoCheckpoint):
         if saved.newest is not None and read_meaning(saved.newest).get(FREEZING) != BY_OUTPUTS:
             return AS_RELEASED

@@ -1,7 +1,5 @@
 """Brings a peer to the joint model of an all-or-nothing exchange, which all members share.
 
-Here, the peers to follow are the neighbours whose joint model is later than this peer's.
-
 Rules kept here:
 - a peer that joins, returns or has missed a round takes the model of one donor, bit for bit. It
   continues at the round of that model, and its own learner computes the digest;
@@ -47,12 +45,7 @@ class JointModel:
         self._last_taken = "", -1  # the last donor, and the round of its model
 
     async def start(self, own_state: TrainState) -> None:
-        """Choose the first model: a neighbour's later joint model if there is one, and otherwise an
-        initial model.
-
-        The exchange has not heard from the neighbours yet, so their states of training are used to
-        find who is ahead. Otherwise a peer that joins would train its first round in vain.
-        """
+        """Choose the first model: a neighbour's later joint model, or else an initial model."""
         if not await self._take_later_model(own_state):
             if not own_state.trained and self._job.trains_script:
                 await self._first_weights.choose(self._take, is_all_or_nothing=True)
@@ -61,12 +54,14 @@ class JointModel:
                     f"the joint model of run {self._continued_run}. To start anew, submit the job"
                     " with --fresh"
                 )
-        # Tell the exchange that the learner has a model which no round of this peer has produced.
         await self._exchange.take_up_model()
 
     async def _take_later_model(self, own_state: TrainState) -> bool:
         """Try the neighbours whose joint model is later than this peer's, the latest first. Returns
         whether one of them has given its model.
+
+        At the start, the exchange cannot name peers to follow yet, so this compares the neighbours'
+        states. Otherwise a peer that joins would train its first round in vain.
         """
         view = self._local.view
         # A model is later if it has more rounds in this run, or else more rounds in earlier runs.
@@ -88,7 +83,7 @@ class JointModel:
         return False
 
     def peers_to_follow(self) -> tuple[str, ...]:
-        """The neighbours whose model this peer has to take now."""
+        """Return the neighbours whose joint model is later than this peer's."""
         return self._exchange.peers_to_follow()
 
     def goes_back(self, peers: tuple[str, ...]) -> bool:

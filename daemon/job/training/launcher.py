@@ -107,7 +107,6 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
-        # Find the saved runs whose model this run may continue, and how far that model is trained.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)
@@ -143,8 +142,8 @@ class Launcher:
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
-                    # Do this before the nursery closes, because the learner cannot answer after
-                    # that.
+                    # Withdraw the run before the nursery closes: after that, the learner can answer
+                    # no request.
                     if self.current is not None and progress.run == posted.run:
                         show_checkpoint(progress.results, self.current.checkpoints.metrics)
                     self.current = None
@@ -232,9 +231,7 @@ class Launcher:
             yield learner
 
     async def _while_loading(self, stage: Scope, working: Working) -> None:
-        """Handle a progress report from a learner that is not ready yet. It is either computing the
-        features of a pretrained model, or waiting for a script.
-        """
+        """Show the progress report of a learner that computes features or waits for a script."""
         is_computing_features = bool(working.steps)  # `steps` is then the number of records
         if not is_computing_features:
             await self._await_script(stage, working)
@@ -244,7 +241,6 @@ class Launcher:
         stage.change(activity)
 
     async def _await_script(self, stage: Scope, working: Working) -> None:
-        """Show in the status that the learner waits for a training script."""
         stage.change(self._script.while_missing(working.no_script))
 
 

@@ -1,8 +1,5 @@
 """The main loop of a run.
 
-It waits until training may go on, catches up with the others if necessary, does a round and records
-it. After the last round it merges the models and concludes.
-
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average of its neighbours' models. Until then
   it sends no model, is not averaged with, and it does not count for `min_peers`;
@@ -130,19 +127,16 @@ class Loop:
         self._stage = start.stage
         # Waits until a training script connects, after the previous script was lost.
         self._await_script = start.await_script
-        # The time until which the loop waits for the first links (see FIRST_LINK_S).
-        # `had_partners` says that this peer has trained the model with others before.
         expects_partners = start.had_partners or job.experiment.number > 0
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
         # The result of the last round. The merge records it again with new metrics.
         self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
-        self._owners = owners  # records which members have trained the run with their scripts
+        self._owners = owners
         self._last_complete = LastComplete(
             local, learner, job=job, folder=start.folder, have_trained=owners.trained()
         )
-        # Watches the rounds' metrics, and raises the warnings.
         self._monitors = Monitors(
             local,
             job=job,
@@ -150,8 +144,7 @@ class Loop:
             history=history,
             privacy_warning=lambda: ledger.warning,
         )
-        # The parts of a round: `Work` has the learner train, `Ending` decides when the run is over,
-        # and `Rounds` runs one whole round.
+        # The parts of a round.
         work = Work(
             local, learner, checkpoints, self._monitors, job=job, samples=configured.samples
         )
@@ -176,9 +169,7 @@ class Loop:
             meters=meters,
             lies=start.lies,
         )
-        # The parts that get this peer a model: `FirstWeights` for the initial weights,
-        # `Bootstrapper` for fetching the neighbours' models, and `_catch_up` for joining the
-        # peers to follow.
+        # The parts that get this peer a model.
         leader = start.posted.brief()["author"]
         first_weights = FirstWeights(local, learner, run=setup.run, job=job, leader=leader)
         self._first_weights = first_weights
@@ -199,8 +190,7 @@ class Loop:
             if exchange.is_all_or_nothing
             else CatchUp(setup, exchange, counter, self._bootstrapper, first_weights)
         )
-        # The parts for the end of the run, which see to it that all peers have the same final
-        # model.
+        # The parts for the end of the run.
         self._final_models = final_models
         self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.take_final)
         self._conclusion = Conclusion(
@@ -221,7 +211,6 @@ class Loop:
         )
         # The exchange, if it can train only in a sum group; otherwise None.
         self._needs_group = exchange if isinstance(exchange, NeedsGroup) else None
-        # Says for which members the first round has to wait.
         self._first_round = FirstRound(
             local, setup.run, job, after=configured.round if configured.continues else 0
         )
@@ -236,12 +225,10 @@ class Loop:
         await self._begin()
         end_reason = self._why_already_finished()
         while not self._ending.is_due():
-            # Step 1: wait until a round may begin, and check that the neighbours' models fit.
             await self._wait_until_ready()
             await self._check_layout()
-            # Step 2: catch up. After a network split, the peers to follow can be in an earlier
-            # round than this peer; then the run restarts. If their models do not arrive, train a
-            # round anyway, unless the exchange is all or nothing.
+            # After a network split, the peers to follow can be in an earlier round than this peer;
+            # then the run restarts. If `follow` gets no model, this peer trains on with its own.
             if peers_to_follow := self._catch_up.peers_to_follow():
                 if self._catch_up.goes_back(peers_to_follow):
                     await self._checkpoints.save()
@@ -250,13 +237,10 @@ class Loop:
                     continue
             if self._has_no_next_round:
                 continue
-            # This peer had fallen behind, and now takes part again. Tell the neighbours.
             if progress.position.has_dropped_out:
                 progress.position.rejoin()
                 self._local.send_state()
-            # Step 3: train.
             await self._train_next_round()
-        # The rounds are over: merge the models, and report the result.
         progress.position.rejoin()
         self._ledger.release()
         await self._end(end_reason)
@@ -326,8 +310,8 @@ class Loop:
         # Only a model that was trained, in this run or in an earlier run, needs metrics.
         needs_metrics = position.round + position.earlier > 0
         while True:
-            # Await these two first, because changes that happen during an await after the checks
-            # would be missed.
+            # Await these two before the checks. With an await between the checks and the wait
+            # below, a change could be missed.
             await self._compare_optimizers()
             privacy_problem = await self._ledger.unsure()
             ready_count = local.trainers.count_ready() if peers_needed > 1 else 1
@@ -368,17 +352,15 @@ class Loop:
             # Wait for the upgrade. A model that this peer trained alone would replace the others'
             # model afterwards.
             return _Wait(conflict)
-        # The first round waits a limited time for members that are about to be ready.
         if start_reason := self._first_round.waits():
             return _Wait(start_reason, until=self._first_round.until)
-        # This peer's script has ended, so its rounds take no time. It must not run ahead of the
-        # peers that still train.
         if still_training := self._ending.awaited_by_idle_peer():
             return self._wait_for_training("the script has ended here, but not at", still_training)
         # With secure aggregation: there is no sum group in which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
-        # Partners may have begun a turn before one was lost. Missing it would cost the joint model.
+        # Even with too few peers, join a turn that partners have begun. They would otherwise
+        # advance the joint model without this peer, which would then no longer hold it.
         if ready < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
             reason = f"{ready} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
@@ -389,7 +371,6 @@ class Loop:
         return None
 
     def _wait_for_training(self, text: str, peers: Collection[str]) -> _Wait:
-        """Return a wait for `peers`, whose reason is `text` and their names."""
         reason = f"{text} {self._local.names_of(peers)}"
         return _Wait(reason, until=trio.current_time() + CHECK_S, peers=peers)
 
@@ -495,8 +476,6 @@ class Loop:
         except LearnerFailed as error:
             if error.kind != "script":
                 raise
-            # The script was lost. Wait for the next script, and forget what was known about the old
-            # one.
             await self._work.await_script(self._await_script)
             self._optimizers.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
@@ -514,9 +493,9 @@ class Loop:
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
-        # A loss reveals something about the records, so it is not shared with differential privacy.
-        # Nor is it shared for survival data, where it rests on the few events of a round, which are
-        # not counted.
+        # Share the round's metrics, except in two cases. With differential privacy, a loss would
+        # reveal something about the records. With survival data, it rests on a round's events,
+        # which may be few and are not counted.
         if not self._job.privacy.active and not self._job.data.task.has_events:
             # For a script, only its evaluations tell the number of held-out records.
             last = local.progress.results.last or {}
@@ -556,30 +535,29 @@ class Loop:
         )
 
     async def _end(self, reason: str) -> None:
-        """After the last round: complete the open exchanges, finish, merge, save, and report."""
+        """Do all that follows the last round. `reason` says why the run ends early, or is ''."""
         is_all_or_nothing = self._exchange.is_all_or_nothing
-        # Step 1: take the latest joint model, if another member has completed more rounds.
+        # Take the latest joint model, if another member has completed more rounds.
         while is_all_or_nothing and (peers_to_follow := self._catch_up.peers_to_follow()):
             await self._catch_up.follow(peers_to_follow)
         reason = self._ending.reason or reason
-        # `repeats` counts how often the last round was repeated without partners. The final model
-        # keeps that count, which may be cleared below.
+        # Rounds that were repeated alone count when the final models are compared. Pass their
+        # number on before it is cleared below.
         self._one_model.repeats = self._counter.repeats
         # If the peers have agreed to end, the last rounds without partners are no cause for a
         # warning.
         if self._ending.is_agreed:
             self._counter.repeats = 0
             self._monitors.forget_rounds_alone()
-        # Step 2: complete the exchanges that still run in the background. If one adds a neighbour's
-        # model, this peer has not ended alone.
+        # Complete the exchanges that still run in the background. If one adds a neighbour's model,
+        # this peer has not ended alone.
         if await self._rounds.finish():
             self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
-        # Step 3: let the learner finish its training, which may change the model once more.
+        # Let the learner finish its training, which may change the model once more.
         async with self._round_lock:
             has_finished = await self._work.finish(self._stage)
-        # Step 4: merge, then save and report. With an all-or-nothing exchange, the models are equal
-        # already.
+        # With an all-or-nothing exchange, the models are equal already.
         if not is_all_or_nothing and self._local.ends_with_merge(self._job):
             await self._merge()
         await self._conclusion.conclude(reason, is_new_model=is_all_or_nothing or has_finished)

@@ -6,8 +6,8 @@ their data, or end a pause. It then gives up its place if another job wants it (
 Rules kept here:
 - the decision does not depend on a running learner. Otherwise a job that has just given up its
   learner would ask for it again;
-- a member that trains another job, or is loading this one, will become ready without any person. So
-  two peers never wait for each other;
+- a member that trains another job, or is loading this one, will become ready without any person, so
+  it is no reason to give up the place. Otherwise two peers could each wait for the other;
 - only a learner shows that this peer's own data or script are missing. Such a fault is remembered
   until the owner acts or the next time slice begins. Then the job tries again;
 - a job with a learner keeps its place for GRACE_S, so that a restart elsewhere costs nothing.
@@ -57,8 +57,7 @@ class PeopleWait:
         # The status that describes a fault of this peer's own data or script, or None.
         self._own_fault: Status | None = None
         self._time_slice = 0
-        # The last run that has finished here. A job that has given up its place shows another
-        # state.
+        # Remembered because a job that has given up its place no longer has the state `finished`.
         self._finished_run = ""
 
     def try_again(self) -> None:
@@ -80,9 +79,8 @@ class PeopleWait:
         if job is not None:
             self._follow_own_state()
             status = self._why_waiting(job)
-        # A new wait begins a period of GRACE_S, which ends at `look_at`. The status is set when
-        # that period is over. It is set at once if the job waits already, or is at rest and so has
-        # no learner to lose. A wait that has ended is cleared at once.
+        # A new wait sets the status only at `look_at`, GRACE_S after it began. There is no such
+        # delay if the job waits already, or is at rest and so has no learner to lose.
         now = trio.current_time()
         self.look_at = min(self.look_at, now + GRACE_S)
         is_due = self.status or self._local.progress.state.is_at_rest or now >= self.look_at
@@ -110,7 +108,7 @@ class PeopleWait:
     def _why_waiting(self, job: Job) -> Status | None:
         """Return the status that says which action of people the job waits for, or None."""
         local = self._local
-        # First the causes at this peer: its own fault, a pause, and a missing approval.
+        # First the causes at this peer.
         if self._own_fault is not None:
             return self._own_fault
         # `local.pause` says who has paused training, or is ''. `local.paused` is true if this
@@ -125,8 +123,7 @@ class PeopleWait:
             message = Message("sites have joined since your approval", approve)
             return _giving_way(message, reasons.APPROVAL)
 
-        # Then the causes at other members: missing sites, or too few peers for the rounds that are
-        # left.
+        # Then the causes at other members.
         held_up = self._held_up_members()
         if sites := self._awaited_sites(job, held_up):
             return _giving_way(Message(f"the study waits for {in_words(sites)}"))
@@ -154,8 +151,6 @@ class PeopleWait:
     def _held_up_members(self) -> set[str]:
         """Return the members that do not train until their owners act."""
         progress = self._local.progress
-        # A member is held up if its owner has withdrawn, or its reason code is not temporary. A
-        # missing script does not count if the member has announced that its script is coming.
         expected_scripts = self._notices.read(SCRIPT)
         held_up = set(progress.withdrawals)
         for peer, code in self._notices.read(REASON, progress.run).items():
@@ -175,8 +170,7 @@ class PeopleWait:
         awaited = []
         for site in missing(progress.start.roster):
             peer = site.peer or ""
-            # A site that is only preparing or connecting needs no person, unless it is held up or
-            # blocked.
+            # A site that is only preparing or connecting needs no person.
             will_be_ready = site.state in (Standing.NOT_READY, Standing.NOT_LINKED)
             will_be_ready = will_be_ready and peer not in held_up and not local.trust.blocks(peer)
             if peer != local.overlay.my_id and not will_be_ready:

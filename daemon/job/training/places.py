@@ -49,9 +49,7 @@ class Places:
         return int(self._clock() // TIME_SLICE_S)
 
     def set_waiting(self, job: str, is_waiting: bool) -> None:
-        """Record whether a job waits for people. While it does, it gets only a place that is left
-        over.
-        """
+        """Record whether a job waits for people."""
         if is_waiting != (job in self._waiting):
             if is_waiting:
                 self._waiting.add(job)
@@ -60,9 +58,7 @@ class Places:
             self._touch()
 
     def want(self, job: str, priority: int | None) -> None:
-        """Record that a job wants a place, with its priority. None means that it no longer wants a
-        place.
-        """
+        """Record that a job wants a place. The priority None withdraws the request."""
         if priority != self._wanting.get(job):
             self._wanting.pop(job, None)
             if priority is not None:

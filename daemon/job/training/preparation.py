@@ -4,7 +4,7 @@ The preparation has changed between releases, and a trained model needs the vers
 was trained.
 
 The versions are numbered from 1: AS_STORED, AS_SEEN, BY_RECORD, WHOLE, and later ones. UNNAMED is
-the version of a job that names none, and equals AS_SEEN. UNKNOWN (0) stands for no version.
+the default, and equals AS_SEEN.
 
 Rules kept here:
 - a job that names a version uses it. Any other run keeps the version with which it began here;
@@ -82,6 +82,7 @@ class Choice:
             return ()
         run = configured.continues or self._posted.run
         trained_with = self._version_of_model(run) if configured.trained else UNNAMED
+        # A fixed version stays, even if the model was trained with another. The owner is only told.
         if self._fixed_version:
             has_base = bool(self._posted.job.model.base)
             differs = configured.continues and _inputs_differ(
@@ -95,7 +96,7 @@ class Choice:
         wanted = trained_with or self.version
         if wanted != self.version:
             change(self._store, self._posted.run, wanted)
-        # The store reports the failure, and checkpoints hold the version too.
+        # Go on if this fails: the store reports that itself, and checkpoints hold the version too.
         with contextlib.suppress(StoreFailed):
             remember(self._store, self._posted.run, wanted)
         return ()
@@ -151,8 +152,9 @@ def of_neighbours(
     """Return the version that a peer without a trained model adopts from its neighbours, or UNKNOWN
     if it keeps its own version.
 
-    Untrained neighbours that merely use the default version do not count. An older release, which
-    does not send `depends_on_preparation`, always counts, because it may be unable to change.
+    It adopts a version on which all neighbours that count agree. A neighbour counts if it has a
+    trained model, has chosen another version than the default, or runs an older release, which may
+    be unable to change. Such a release does not send `depends_on_preparation`.
     """
     versions = [
         state.preparation

@@ -1,9 +1,7 @@
 """Frees disk space: reduces the checkpoints of old finished runs to their models.
 
-A checkpoint also holds the *training state* of the algorithm and the optimizer. A new run continues
-only the newest run that fits (`checkpoint_folders`). So a finished run needs its training state
-only until a later run of the same model has finished, which *supersedes* it. A finished run of an
-experiment is never trained again, so any later run supersedes it.
+A checkpoint also holds the *training state* of the algorithm and the optimizer. A finished run
+needs that only until a later run supersedes it (`checkpoint_folders.supersedes`).
 
 Rules kept here:
 - the store lists the finished runs that still have their training state. Only these runs are
@@ -24,7 +22,7 @@ from daemon.job.training.checkpoint_folders import drop_older_checkpoints, saved
 from learner.metadata.checkpoint_contents import drop_training_state
 from learner.metadata.checkpoint_metadata import NoCheckpoint
 
-# The store's key for that list.
+# The store's key for the finished runs that still have their training state.
 WITH_STATE = "runs_with_state"
 
 

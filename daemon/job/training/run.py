@@ -1,11 +1,8 @@
 """Builds the parts of one run, and answers the owner's and the neighbours' requests during it.
 
-Theory of operation. A run starts from the average of the neighbours' models, or from its own model
-if this peer has trained with them before (`catch_up`), then repeats rounds (`loop`). A lockstep
-(sync) round waits for its partners while they work or their messages arrive; an async round mixes
-the messages that have arrived. The learner pauses between batches, so API calls and joining peers
-can get a snapshot, an evaluation, an export or a checkpoint at any time. Only replacing the model
-waits for the end of the round.
+A run gets its first model (`catch_up`), and then repeats rounds (`loop`). The learner pauses
+between batches, so API calls and joining peers can get a snapshot, an evaluation, an export or a
+checkpoint at any time. Only replacing the model waits for the end of the round.
 
 Neighbours can fetch a model or a message only through `Run.provide`, behind the job's gate
 (`daemon.job.state.gate`).
@@ -91,7 +88,6 @@ class Run:
         start: Start,
         notices: Notices,
     ) -> None:
-        """Build the parts of the run, and the `Loop` that uses them. `train` starts the loop."""
         run = start.posted.run
         job = start.posted.job
         configured = start.configured
@@ -103,7 +99,7 @@ class Run:
         self._folder = start.folder
         self._tensors = start.tensors
         self._round_lock = trio.Lock()  # held during a round, so that the model is not replaced
-        self.run = run  # the run's name: the job's version and digest
+        self.run = run
         # The neighbours' requests that wait for a message that does not exist yet.
         self._waiting_requests: set[trio.CancelScope] = set()
         self._has_ended = False
@@ -126,7 +122,6 @@ class Run:
         def choice() -> Choice:
             return choice_of(notices, start.posted) or Choice()
 
-        # The rounds: the kind of exchange that the job asks for, and the count of completed rounds.
         setup = Setup(
             local,
             watched,
@@ -143,7 +138,6 @@ class Run:
         self._counter = RoundCounter(
             setup, self.exchange, history=start.history, had_partners=start.had_partners
         )
-        # The end of the run: the merge, and the comparison of the members' final models.
         final_models = FinalModels(local, notices)
         merging = MergeAtEnd(
             local,
@@ -159,9 +153,7 @@ class Run:
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, watched, job=job)
         self._report_start()
-        # The ledger counts the privacy budget ε that training spends.
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
-        # `RunOwners` records which members have trained the run with their scripts.
         self._owners = RunOwners(local, notices, job)
         self._loop = Loop(
             setup,
@@ -211,14 +203,10 @@ class Run:
         self._nursery.start_soon(self._watched.watch)
         self._nursery.start_soon(self._owners.follow)
         try:
-            # Earlier releases had a flaw in the ε of differential privacy, and the owner is warned
-            # of runs that they trained. Mark a run that begins now as not affected.
             data_dir = self._folder.parents[1]
             await mark_if_new(self._local.store, data_dir, self.run, self._job)
             await self._loop.train()
         finally:
-            # Free the reserved privacy budget, note that this peer waits for nobody, and end the
-            # neighbours' requests that wait in `_provide_ahead`.
             self.ledger.release()
             self._local.progress.waits.wait_for((), trio.current_time())
             self._has_ended = True
@@ -229,8 +217,8 @@ class Run:
         """Make all peers restart the algorithm's sum over all peers, if it keeps such a sum (as
         gradient tracking does).
 
-        This peer has lost its summand. Publishing a new member entry changes the digest of
-        the participants, which triggers the restart.
+        Call this when this peer's model was loaded or replaced, so that its summand is lost. A new
+        member entry changes the digest of the participants, which triggers the restart.
         """
         if self._configured.keeps_sum:
             self._local.overlay.describe_me()
@@ -299,7 +287,6 @@ class Run:
             self._check_serving()
         if want.stream == MERGE:
             return self.merging.provide(peer, want)
-        # With `ahead`, the neighbour asks early for a round's message that may not exist yet.
         provide = self._provide_ahead if want.ahead else self.exchange.provide
         blob = await provide(peer, want)
         # Check this after the wait, because the owner may have blocked the neighbour during it.
@@ -313,9 +300,7 @@ class Run:
             raise FetchFailed(f"this peer is {self._local.progress.state}")
 
     async def _provide_ahead(self, peer: str, want: Want) -> Blob:
-        """Answer a request for a message that does not exist yet. It waits for the message until
-        the run ends.
-        """
+        """Answer an early request for a round's message: wait until it exists or the run ends."""
         with trio.CancelScope() as scope:
             if self._has_ended:
                 scope.cancel()
@@ -352,7 +337,6 @@ class Run:
                 raise LearnerFailed("job", reason)
             imported, _ = await self._learner.call(Import(str(file)), Imported)
             imported = replace(imported, path=path)
-            # Tell each part that keeps something about the old model.
             local.contribution.on_imported()
             self.exchange.on_model_replaced()
             await self._loop.on_imported()

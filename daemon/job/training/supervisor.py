@@ -102,7 +102,6 @@ class Supervisor:
         self._configuration = Configuration(local, board, config, attachments)
         self._start_learner = start_learner
         self._places = places
-        # Knows whether the job waits for a person, such as an owner who has to start a script.
         self.people = PeopleWait(local, notices, starts_script=bool(config.learner.script))
         # The job, if it needs nothing at this peer except a place; otherwise None.
         self._runnable: Job | None = None
@@ -111,7 +110,7 @@ class Supervisor:
         # the run's name. This has at most one entry.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
-        self._stopped = False  # whether this peer's owner has stopped training
+        self._stopped = False
         self._interruption = ("", "")  # the last run whose script was told to finish, and why
         self._extension = extension
         self._failures = Failures(local, config.data_dir / "learner.log")
@@ -143,7 +142,7 @@ class Supervisor:
         return self._stopped
 
     async def restore(self) -> None:
-        """Restore whether the owner stopped training."""
+        """Read from the store whether the owner had stopped training."""
         self._stopped = await self._store.in_thread(self._store.get, "stopped") == "yes"
 
     async def stop(self, stopped: bool) -> None:
@@ -183,35 +182,28 @@ class Supervisor:
         """End the learner when the job is stopped at all peers or another job gets its place,
         and start it again when the job continues. Runs until cancelled."""
         local = self._local
-        # `local.stopped_for_all` says by whom the job is stopped at all peers, or is ''.
         was_stopped = False
         while True:
             self._follow_people()
-            # A finished job gives up its place, so that another job can run.
             is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
                 self._places.want(self._config.job, None)
-            # The job has lost its place while its learner computes features with the base, before
-            # the run is loaded. There is no checkpoint to save yet.
+            # Features are computed before the run is loaded, so there is no checkpoint to save yet.
             is_computing_features = local.progress.start.features is not None
             if is_computing_features and not self._places.has(self._config.job):
                 self._cancel_learner()  # the features are continued in the job's next time slice
-            # The job has lost its place during the run: save, and end the learner. A finished run
-            # keeps its status, and is not loaded again.
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self._cancel_learner()
-            # This peer's site in the study has changed, so the learner must be configured anew.
             if self._configuration.has_site_changed():
                 await self.save()
                 self.restart()
-            # The job has just been stopped at all peers: save first. Both a stop and its end
-            # restart the loop in `_supervise`, which then finds out whether a learner may run.
             if local.stopped_for_all and not was_stopped:
                 await self.save(evaluates=True)
                 await self.finish_script(f"the job was stopped {local.stopped_for_all}")
+            # After a stop, and after its end, `_supervise` has to check again whether the job runs.
             if bool(local.stopped_for_all) != was_stopped:
                 self.restart()
             was_stopped = bool(local.stopped_for_all)
@@ -231,7 +223,6 @@ class Supervisor:
         self._cancel_learner()
 
     def _cancel_learner(self) -> None:
-        """End the current learner without saving. `_supervise` then waits for a job again."""
         self.script.retry()
         if self._job_scope is not None:
             self._job_scope.cancel()
@@ -251,8 +242,6 @@ class Supervisor:
             with contextlib.suppress(LearnerDied):
                 # Save without evaluating first, so that a slow evaluation loses no work.
                 await run.checkpoints.save()
-                # Save again with an evaluation, unless the checkpoint has metrics already, or
-                # saving has just failed.
                 if evaluates and run.checkpoints.metrics is None and not progress.checkpoint.error:
                     await run.checkpoints.save(evaluates=True)
         if scope.cancelled_caught:
@@ -286,7 +275,7 @@ class Supervisor:
         if self.current is None:
             return False
         try:
-            # An empty order tells the script nothing, and only gets the learner's reply.
+            # An empty command tells the script nothing, and only gets the learner's reply.
             reply, _ = await self.current.ask(TellScript(""), ScriptTold)
         except (LearnerDied, LearnerFailed):
             return False
@@ -325,7 +314,8 @@ class Supervisor:
         failed_to_load = isinstance(error, LearnerFailed) and not self._launcher.is_configured
         is_script_error = isinstance(error, LearnerFailed) and error.kind == "script"
         # Two errors are not counted, because the state shows them until they are solved: a missing
-        # script, and a job that cannot be loaded (unless counting has begun already).
+        # script, and a job that cannot be loaded. The second does count if it follows other
+        # failures.
         if is_script_error or (failed_to_load and not self._failures.have_begun):
             self._failures.forget()
             return failed_to_load
@@ -355,15 +345,13 @@ class Supervisor:
         places = self._places
         job_id = self._config.job
         while True:
-            # Step 1: check whether anything but the lack of a place keeps the job from running.
             posted = self._board.posted
             obstacle = self._obstacle(posted) or self._base.obstacle()
             self._runnable = posted.job if posted is not None and obstacle is None else None
             self._follow_people()
-            # Step 2: a finished run that has given up its place does not ask for it again.
+            # A finished run that has given up its place does not ask for it again.
             if obstacle is None and posted is not None and not places.has(job_id):
                 obstacle = self._resting.get(posted.run)
-            # Step 3: ask for a place, or withdraw the request (None) if there is an obstacle.
             places.want(job_id, self._config.priority if obstacle is None else None)
             if obstacle is None and not places.has(job_id):
                 obstacle = self.people.status or AWAITS_TIME_SLICE
@@ -371,7 +359,6 @@ class Supervisor:
             if obstacle is None and posted is not None:
                 self._resting = {}
                 return posted
-            # Step 4: the job cannot run. End a learner process that was kept for reuse, and wait.
             if learners.has_learner:
                 await learners.release()  # that takes time, so the loop checks everything again
             else:
@@ -431,8 +418,8 @@ class Supervisor:
     def _is_permanent(self, error: BaseException) -> bool:
         """Whether a restart of the learner cannot solve the error."""
         if isinstance(error, LearnerFailed):
-            # A model that cannot be built is permanent; one that diverged restarts from a
-            # checkpoint.
+            # While loading, the kind "model" means that the model cannot be built. Later it means
+            # that the model has diverged, and a restart from a checkpoint can help.
             return error.kind in PERMANENT or (
                 error.kind == "model" and not self._launcher.is_configured
             )

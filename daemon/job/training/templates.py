@@ -71,9 +71,9 @@ class Templates:
         posted = self._board.posted
         if posted is None or not posted.job.trains_script or not self.is_assumed():
             return
-        # A run's name is its version and a digest of its job. Compute the previous version's name,
-        # assuming the same job with the default rounds. If the audit log knows that name, and no
-        # round is stored under it, a script has replaced the default before any training.
+        # The sign of a fit is a previous version that had the default rounds, and never trained. A
+        # run's name is its version and a digest of its job, so compute the name that such a version
+        # would have. The audit log then shows if it existed, and the store if it trained.
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
         unfitted = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
         store = self._local.store
@@ -84,7 +84,7 @@ class Templates:
                 self._fitted_run = posted.run
 
     def current(self) -> Job:
-        """Return the job from which this peer's script makes a new run."""
+        """Return the template: the stored one, or else one that is derived from the posted job."""
         if (stored := self._stored()) is not None:
             return stored
         posted = self._board.posted
@@ -184,9 +184,7 @@ class Templates:
         self._experiments.on_led(posted.job.experiment.number, template)
 
     def on_posted(self, *, leads: bool) -> None:
-        """Delete the stored template if another member has submitted the new version (`leads` is
-        false).
-        """
+        """Delete the stored template unless this peer `leads` the new version."""
         if not leads:
             self._store(None)
 
@@ -204,7 +202,8 @@ def template_of(posted: Job, choice: Choice) -> Job:
     """
     length = written_length(posted) if choice.length is None else choice.length
     job = as_written(replace(posted, experiment=Experiment()), length)
-    # A leader with this release turns off mixing with all only if its file names the graph.
+    # Infer whether the leader's file named the graph. It did if gossipd could have chosen to mix
+    # all with all, and has not. Only releases that set `scales_steps` make that choice.
     could_mix_with_all = (
         choice.scales_steps and (choice.plans or posted.plan.auto) and leaves_graph(job)
     )
