@@ -30,20 +30,17 @@ from overlay.runtime import Overlay
 
 log = logging.getLogger("gossipd")
 
-# The time between two checks of the conditions.
-CHECK_S = 1.0
+CHECK_S = 1.0  # the polling interval of all loops here
 AGAIN_S = 1800.0  # the pause before the next request after a router has refused
 # The first pause after a mapping is lost; it doubles with each failure. Meanwhile the other members
 # notice that the mapping's address is gone.
 SOON_S = 5.0
 TRIED_S = 30.0  # if this peer stays hidden so long with a mapping, the mapping does not work
-# The time limit for closing a mapping.
-CLOSE_S = 3.0
+CLOSE_S = 3.0  # the time limit for closing a mapping
 # A mapping is renewed every RENEW_S, with up to RENEWALS tries that are PAUSE_S apart.
 RENEW_S = 60.0
 RENEWALS = 3
 PAUSE_S = 5.0
-# How long `PortMapping.ask` waits for the router.
 ASK_S = 8.0
 
 
@@ -110,7 +107,8 @@ class PortMapping:
                 self.problem = str(error)
                 log.debug("no port is open on the router: %s", error)
                 wait_s = SOON_S if isinstance(error, PortLost) else min(2 * wait_s, AGAIN_S)
-            # A request of `ask` holds through the quick retries, and ends with the long pause.
+            # Forget a request of `ask` only when the pause has grown to AGAIN_S. Until then, the
+            # request is a reason for the next try.
             if wait_s == AGAIN_S:
                 self._wanted = trio.Event()
             self._tried.set()
@@ -129,6 +127,7 @@ class PortMapping:
             renew_at = _renewal_at(mapping)
             while self._is_allowed():
                 await trio.sleep(CHECK_S)
+                # A mapping that others have used is worth a quick retry (PortLost).
                 has_worked |= self._overlay.is_hidden is False
                 hidden_s = hidden_s + CHECK_S if self._overlay.is_hidden else 0.0
                 if hidden_s >= TRIED_S:
@@ -179,12 +178,10 @@ def _is_public(host: str) -> bool:
 
 
 def _is_current_router(address: str) -> bool:
-    """Whether this machine is still in the network of that router."""
     return default_router() == address
 
 
 async def _wait_while(holds: Callable[[], bool], limit_s: float) -> None:
-    """Wait while `holds` returns true, but for at most `limit_s`."""
     for _ in range(int(limit_s / CHECK_S)):
         if not holds():
             return

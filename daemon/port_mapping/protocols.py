@@ -83,6 +83,7 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
         if earlier is None or earlier.protocol == name:
             try:
                 return await ask(wanted)
+            # Either way, the next protocol is tried. Only a refusal is a reason to show.
             except (NotOffered, OSError) as error:
                 is_silent = isinstance(error, NoAnswer)
                 log.debug("%s: %s", name, error)
@@ -184,8 +185,7 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        # Add the mapping, or renew it if less than half of its lifetime is left. The index 4 is the
-        # remaining lease in seconds, where 0 means forever.
+        # `existing[4]` is the remaining lease in seconds, where 0 means for ever.
         if not is_ours or 0 < existing[4] < wanted.lifetime_s / 2:
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
@@ -195,7 +195,7 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
 
 def _add_port(client: Any, wanted: Mapping) -> int:
     """Add a UPnP mapping, and return its external port. Tries other ports if the wanted one is
-    taken. Raises what miniupnpc raises.
+    taken, and a permanent lease if the router offers no other. Raises what miniupnpc raises.
     """
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
     lifetime_s = wanted.lifetime_s
