@@ -6,8 +6,8 @@ the relay to its network. Then the relay serves that network.
 Rules kept here:
 - a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,
   after its removal, and when its certificate has expired;
-- each code has a new key, in the folder `candidate`. The code's secret is derived from that key. So
-  a restart shows the same code, and the code becomes invalid when the folder is deleted;
+- each code has a new key, in the folder `candidate`. The code becomes invalid when that folder is
+  deleted;
 - the former network is forgotten only when a code is used. A certificate may merely seem expired,
   because the clock is wrong;
 - the data directory holds keys, certificates, the member table and revocations, and nothing else.
@@ -65,8 +65,6 @@ from overlay.wire.entries import MemberEntry
 
 log = logging.getLogger("gossipd")
 
-# How often the member table is saved, as at other members. Nothing is written unless it has
-# changed.
 SAVE_MEMBERS_S = 1.0
 
 
@@ -121,7 +119,6 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
             store = stack.enter_context(closing(open_own_store(folder)))
             if not credentials.chain and store.get("network"):
                 raise not_a_relay  # a peer of an insecure network has a network, but no certificate
-            # Alternate between the two states: show a code if necessary, then serve the network.
             while True:
                 if _needs_code(store, credentials):
                     await _wait_for_network(options, store, credentials, ready)
@@ -135,9 +132,7 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
 
 
 def _needs_code(store: Store, credentials: Credentials) -> bool:
-    """Whether the relay has no usable certificate: it has none, was revoked, or the certificate has
-    expired. The last two causes are logged.
-    """
+    """Whether the relay has no usable certificate. Logs the cause if it had one."""
     if not credentials.chain:
         return True
     if credentials.peer_id in Revocations(stored_revocations(store)[0]):
@@ -199,13 +194,12 @@ async def _serve_network(
     signer = credentials.signer()
     keeper = MemberKeeper(store)
     transport = Tls(Tcp(), credentials.contexts())
-    # SWIM's incarnation number must rise with each start.
+    # The incarnation must rise with each start.
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     given_name = options.name or store.get("name")
     store.put({"incarnation": str(incarnation), "name": given_name})
     name = given_name or f"relay-{credentials.peer_id[:4]}"
     async with open_overlay(
-        # The relay's member entry. It has no addresses yet, does not train, and has no data.
         MemberEntry(
             credentials.peer_id, name, addresses=(), incarnation=incarnation, learner=False, part=-1
         ),
@@ -230,7 +224,6 @@ async def _serve_network(
         ready(Listening(overlay.my_id, overlay.address, addresses, network=overlay.network_id))
         async with open_unwrapping_nursery() as nursery:
             nursery.start_soon(keep_certificate, node)
-            # Serve until the relay is revoked or its certificate has expired.
             while not needs_ticket(credentials, is_revoked=node.is_revoked(overlay.my_id)):
                 await keeper.save(overlay.table, overlay.network_id)
                 await trio.sleep(SAVE_MEMBERS_S)

@@ -1,7 +1,6 @@
 """Handles the overlay's callbacks while a relay is a member of a network.
 
-A relay has no jobs, so most callbacks do nothing. Members of this release send a relay nothing
-about jobs. Members of older releases do, and the relay drops those messages unread.
+A relay has no jobs, so most callbacks do nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +21,6 @@ from overlay.wire.messages import Want
 
 log = logging.getLogger("gossipd")
 
-# The kinds of events that are logged as warnings.
 WARNINGS = ("certificate.not_renewed", "peer.incompatible")
 
 
@@ -76,7 +74,7 @@ class RelayNode:
         return self
 
     def report(self, kind: str, data: dict[str, Any]) -> None:
-        """Log an event."""
+        """Log an event, because a relay has no control API that could show it."""
         level = logging.WARNING if kind in WARNINGS else logging.INFO
         if kind.startswith("link."):
             level = logging.DEBUG
@@ -89,7 +87,7 @@ class RelayNode:
         """Do nothing: a relay has nothing to tell a new neighbour."""
 
     def may_change_network(self) -> bool:
-        """Never leave this network for that of a peer that the relay dials."""
+        """Return False: a relay never switches to the network of a peer that it dials."""
         return False
 
     def network_adopted(self, network_id: str) -> None:
