@@ -1,8 +1,8 @@
 """Finds out whose data are in a run's model, for the status, the report and exported models.
 
-A `Contributor` is one site's contribution in the provenance (`daemon.job.provenance.statements`). A
-member is reported as left out only if no gap in the provenance (`GAPS`) could hide its
-contribution, which `unrecorded(gaps)` tells.
+The provenance (`daemon.job.provenance.statements`) lists the sites that have contributed as its
+`parts`. Its `gaps` say why that list may be incomplete. A member is reported as left out only if no
+gap could hide its contribution, that is, if `unrecorded(gaps)` is false.
 """
 
 from __future__ import annotations
@@ -96,8 +96,8 @@ async def provenance_for_export(job: LocalJob, run: str) -> Provenance:
 
 
 def counts_in_run(job: LocalJob, provenance: Provenance, peer: str) -> bool:
-    """Whether a member's data count as part of the current run. Until the run has ended, the data
-    of all members do.
+    """Whether a member's data count as part of the current run. All members count until the run has
+    ended, and also if the provenance may be incomplete.
     """
     if not _has_ended(provenance) or unrecorded(provenance.gaps):
         return True

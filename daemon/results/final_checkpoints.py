@@ -40,7 +40,7 @@ async def is_final(job: LocalJob, run: str) -> bool:
     """Whether a run's checkpoint has its final model. True if there is nothing to compare."""
     outcome = job.local.run_table.final_outcome_of(run)
     folder = checkpoint_dir(job.config.data_dir, run)
-    # The checkpoint was saved, and the user has deleted it since.
+    # A checkpoint that was saved and is gone was deleted by the user. That needs no repair.
     if outcome is None or (outcome.is_saved and not checkpoint_files(folder)):
         return True
     return await trio.to_thread.run_sync(
@@ -86,6 +86,6 @@ async def _repair(job: LocalJob, run: str, outcome: Outcome) -> bool:
     except (ProgramFailed, OSError) as error:
         message = Message.of(error).prefixed(f"the final model of run {run} cannot be stored: ")
         raise RpcError(Code.UNKNOWN_RUN, message) from None
-    # False if the model has personal layers, which no partner could give.
+    # A model with personal layers is not whole, because no partner could give these.
     job.local.run_table.change_outcome(run, is_saved=is_whole)
     return True

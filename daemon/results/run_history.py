@@ -3,8 +3,8 @@
 A report needs this history when the run has ended, and nothing else keeps it.
 
 Rules kept here:
-- the history is in the store, under the run's name. It is written when it changes. Events of
-  training rounds update it at most every LOOK_S seconds;
+- the history is written to the store when it changes. Events of training rounds update it at most
+  every LOOK_S seconds;
 - equal events are only counted, and only the last KEPT different events are kept. So weeks of
   training take kilobytes;
 - about other members, it has only public facts: their names, their rough numbers of records, and
@@ -56,7 +56,7 @@ DISTINGUISHING_KEYS = ("peer", "kind", "cause", "state", "order")
 
 
 class StoredEvent(RecordedEvent, total=False):
-    """An event as it is stored. Events that count as equal have the same stored key `mark`."""
+    """An event as it is stored. `mark` has its kind and its values of DISTINGUISHING_KEYS."""
 
     mark: list[object]
 
@@ -86,8 +86,8 @@ async def keep_history(job: LocalJob, application: Application) -> None:
             _note_members(history, job)
             sites, total = application.site_figures(job)
             history |= {"sites": sites, "total": total}
-            # A run ends while its learner is ready. If none is ready now, the next run may have
-            # begun meanwhile, and the event would belong to the previous run.
+            # Events arrive late, and `progress.run` may be the next run by now. A run always ends
+            # with a ready learner, so an end without one is taken for that of the previous run.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
             if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
                 _note_event(history, event, job)
@@ -122,7 +122,7 @@ def _stored_events(history: RunHistory) -> list[StoredEvent]:
 
 
 def _note_own_state(history: RunHistory, job: LocalJob) -> None:
-    """Copy this peer's model, data and results into the history."""
+    """Describe this peer's model, data and results in the history."""
     progress = job.local.progress
     history.setdefault("began_at", time.time())
     if progress.is_ready:
@@ -132,7 +132,6 @@ def _note_own_state(history: RunHistory, job: LocalJob) -> None:
         if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
             history["records"] = progress.data.samples
         history.setdefault("records", progress.data.samples)
-        # This peer's part of a shared data set, counted from 1.
         history["part"] = None if progress.part is None else progress.part + 1
         # While rounds go on, the last model changes too often to be written down.
         last = None if progress.state is State.TRAINING else progress.results.last

@@ -1,12 +1,11 @@
 """Describes the runs of a job's scripts, so that the owner can compare them in a table.
 
 A row of the table is one run, with its versions from the oldest to the newest. It has several if it
-was interrupted and submitted again. `posted.run` and the arguments `run: str` hold a version's id.
-A run's `owners` are the members that trained it, or were expected to.
+was interrupted and submitted again. A string that is named `run` is a version's id. A run's
+`owners` are the members that trained it, or were expected to.
 
 The descriptions come from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
-and no job is checked, so that hundreds of runs take milliseconds. Earlier releases kept no such
-table, so `adopt_earlier_runs` builds it once from their checkpoints.
+and no job is checked, so that hundreds of runs take milliseconds.
 """
 
 from __future__ import annotations
@@ -92,12 +91,12 @@ def has_table(job: LocalJob) -> bool:
 
 
 def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
-    """Describe all stored runs and the current run, the oldest first. `posted` is the current job.
-    This blocks, so call it in a thread.
+    """Describe all stored runs and that of the current job `posted`, the oldest first. This blocks,
+    so call it in a thread.
     """
     runs = _read_runs(job.local.run_table, posted)
     differing = _differing_keys([run for run in runs if run.number is not None])
-    # Maps each experiment's number to a consecutive number from 1.
+    # Numbers the experiments 1, 2, 3 … for the table, by their `experiment.number`.
     experiments: dict[int, int] = {}
     repeats = Counter[str]()  # how many runs so far had the same name, config and settings
     described: list[DescribedRun] = []
@@ -163,8 +162,10 @@ def rounds_of(
 
 
 def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> list[dict[str, Any]]:
-    """Return the stored merges that came after the run's end. Peers that start a finished run again
-    repeat its merge, perhaps with another evaluation."""
+    """Return the stored merges that came after the run's end, which are not part of its result.
+
+    Peers that start a finished run again repeat its merge, perhaps with another evaluation.
+    """
     if outcome is None:
         return []
     rounds = store.rounds(run, since=outcome.round, limit=MAX_MERGES)
@@ -202,6 +203,7 @@ def _differing_keys(runs: list[_Run]) -> list[str]:
 
 
 def _changes(before: dict[str, Any], now: dict[str, Any]) -> list[str]:
+    """Return a sentence for each changed value. A credential's change is named, but not shown."""
     changes = []
     shown_before = without_credentials(before)
     shown_now = without_credentials(now)
@@ -300,8 +302,8 @@ def _describe_owners(outcome: Outcome, *, me: str) -> list[RunOwner]:
 
 
 def _mean_metrics(owners: list[RunOwner]) -> dict[str, float]:
-    """Average each metric that another owner shows, weighted by the owners' numbers of evaluation
-    records.
+    """Average each metric over the owners that have it, weighted by their numbers of evaluation
+    records. A metric that only this peer has is left out.
 
     If any owner's number is not known, all owners get the same weight.
     """

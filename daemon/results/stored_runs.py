@@ -42,8 +42,7 @@ COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """The stored runs of one `LocalJob`. Each run has its own version of the job's settings, which
-    is a `Job`."""
+    """The stored runs of one `LocalJob`. A run's *job* is its own version of the settings."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job
@@ -134,8 +133,7 @@ class StoredRuns:
                 ' set learner.code = "ask"'
             )
         evaluation = await self._ask(saved)
-        # Tell the caller whether the data are the same as during training. The tally has a digest
-        # of those.
+        # The tally has a digest of the data on which the run has trained.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
@@ -170,8 +168,8 @@ class StoredRuns:
                 job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
-        # The preparation must have the same version as during training. If
-        # that version is unknown (0), the child process gets a text that asks the owner to name it.
+        # The preparation must have the same version as during training. If that version is unknown
+        # (0), the child process gets an error text that asks the owner to name it.
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
         question = SavedModel(
@@ -181,10 +179,10 @@ class StoredRuns:
             unknown_preparation="" if version else str(preparation.question(saved.run)),
             source=config.data.source,
             data_dir=str(config.datasets),
-            own=config.own_table(job.name),  # how to read this owner's table
+            own=config.own_table(job.name),
             bases=str(config.bases_dir),
         )
-        sandbox = reach_of(config, job, saved.folder)  # the files that it may use; None without one
+        sandbox = reach_of(config, job, saved.folder)  # None if the process runs unconfined
         return await self._run(question, sandbox)
 
     async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
