@@ -41,7 +41,7 @@ HEAD = "audit.head"
 NO_HEAD = "head_was_missing"
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
-# This much is read from the log's end to find its last entry. It is more than two entries can take.
+# This much is read from the log's end. It holds the last entry and a half-written one after it.
 TAIL_BYTES = 1 << 20
 DAEMON = "gossipd"  # the value of `who` for actions that the daemon takes without any caller
 
@@ -63,7 +63,6 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
         *lines, unfinished_line = file.read().split(b"\n")
         number, previous_hash = _read_head(data_dir)
         lacks_head = not number
-        # Continue from HEAD, unless the log is ahead of it.
         if lines and (last := _parse_entry(lines[-1])) and last["number"] > number:
             if lacks_head:
                 details = {**details, NO_HEAD: True}
@@ -151,7 +150,8 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
             problems.append(f"entry {entry['number']} was changed")
         elif entry["previous"] != (entries[-1]["hash"] if entries else ""):
             problems.append(f"entries before {entry['number']} were removed or changed")
-        # Without HEAD, entries could have been removed from the end unnoticed at that time.
+        # HEAD was missing when this entry was written. So entries may have been cut off the log's
+        # end just before, and the chain of hashes would not show it.
         elif NO_HEAD in entry["details"]:
             problems.append(f"{HEAD} was missing, so entries before {entry['number']} may be too")
         entries.append(entry)

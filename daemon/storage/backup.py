@@ -8,7 +8,7 @@ Rules kept here:
   the fingerprints of whole tables that releases up to 0.5.0 have stored
   (docs/operation/upgrading.md);
 - a copy is unpacked into an empty directory only, and no file of it lands elsewhere. This is
-  checked here, because `extractall(filter=)` exists from Python 3.11.4 on;
+  checked here, because Python has `extractall(filter=)` only from 3.11.4 on;
 - nothing is unpacked before the sizes and names of all files are checked;
 - a copy from one system is unpacked on any other;
 - a copy lacks the decisions that were made after it, such as a withdrawn approval. So its database
@@ -46,20 +46,19 @@ log = logging.getLogger("gossipd")
 # all the rest.
 LOCKS = ("lock", "run.lock", "run.daemon.lock")
 LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
-CACHES = ("studies.json",)  # what `gossipctl studies` has read of a stopped directory
+CACHES = ("studies.json",)  # not copied: what `gossipctl studies` has read of a stopped directory
 # Not copied: the owner's records, predictions for them, and hashes from which their values can be
 # recovered.
 DATA = ("uploads/*", "transfers/*", *record_hashes.PATTERNS)
 # Not copied: unfinished downloads of pretrained models. Complete models are copied, because
 # checkpoints are useless without them.
 UNFINISHED = ("bases/*.partial/*", "bases/*.hub/*", "bases/.*")
-# These are sockets, but on Windows they are files with a secret.
+# Not copied: sockets, which on Windows are files with a secret.
 ADDRESSES = ("control.sock", "control*.script")
 # The size limit for a file's name and attributes, which tarfile reads into memory at once.
 MAX_HEADER_BYTES = 1 << 16
 # Each file counts as at least this size, to limit archives with very many empty files.
 FILE_BYTES = 1 << 15
-# The errors that reading a damaged archive can raise.
 DAMAGED = (tarfile.TarError, EOFError, zlib.error, lzma.LZMAError, RecursionError, ValueError)
 
 
@@ -116,7 +115,6 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
                 contextlib.closing(sqlite3.connect(copy)) as target,
             ):
                 source.backup(target)
-            # Remove the hashes of the owner's records from the copy.
             record_hashes.rewrite(copy, record_hashes.delete_digests)
         except sqlite3.Error as error:
             raise BackupFailed(f"cannot copy {path}: {error}") from None
@@ -143,7 +141,6 @@ def restore(file: Path, data_dir: Path) -> Restored:
     close_to_others(data_dir)
     try:
         with tarfile.open(file, tarinfo=_LimitedTarInfo) as tar:
-            # Check all sizes and names before anything is unpacked.
             _check_sizes(tar, file, data_dir)
             entries = dict(_local_names(tar, file))
             if DATABASE not in entries:
@@ -183,7 +180,8 @@ def _check_sizes(tar: tarfile.TarFile, file: Path, data_dir: Path) -> None:
     for entry in tar:
         needed += max(entry.size, 0)
         counted += max(entry.size, FILE_BYTES)
-        # Compare the unpacked size with the archive's size, to refuse a decompression bomb.
+        # Refuse a decompression bomb. `tar.offset` counts the bytes that tarfile has decompressed,
+        # headers included.
         if excess := beyond_expansion(max(counted, tar.offset), size):
             raise BackupFailed(f"{file} {excess}; if it is a copy, decompress it to a .tar file")
         if needed > free:

@@ -107,6 +107,7 @@ class Database:
         try:
             self._use(write)
         except sqlite3.IntegrityError as error:
+            # A violated constraint is no fault of the disk, so `tell` does not report it.
             raise StoreFailed(f"the database does not take this: {error}") from None
         except sqlite3.Error as error:
             self._failure = self._explained(error)
@@ -164,7 +165,7 @@ class Database:
         db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
         db.text_factory = lambda raw: raw.decode(errors="replace")
         db.execute("PRAGMA busy_timeout = 2000")
-        # Only macOS needs this setting; other systems ignore it.
+        # On macOS, a plain fsync does not reach the disk. Other systems ignore this setting.
         db.execute("PRAGMA fullfsync = ON")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
@@ -191,7 +192,6 @@ class Database:
             return call()
 
     def _explained(self, error: sqlite3.Error) -> StoreFailed:
-        """Convert an error of a write into StoreFull or StoreFailed."""
         # On a full disk, SQLite also fails to enlarge its shared memory, with an "I/O error".
         free = shutil.disk_usage(self._path.parent).free
         if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):

@@ -67,13 +67,11 @@ class PrefixedStore:
         return key if is_common else self._prefix + key
 
     def get(self, key: str, default: str = "") -> str:
-        """Return the value of a key, or `default`."""
+        """See `Store.get`."""
         return self._store.get(self._named(key), default)
 
     def put(self, values: dict[str, str], *, durable: bool = False) -> None:
-        """Write values in one transaction. If `durable` is true, they also survive a loss
-        of power.
-        """
+        """See `Store.put`."""
         prefixed_values = {self._named(key): value for key, value in values.items()}
         self._store.put(prefixed_values, durable=durable)
 
@@ -82,5 +80,5 @@ class PrefixedStore:
         return self._store.notices(self._job)
 
     def put_notices(self, texts: dict[tuple[str, str], str]) -> None:
-        """Store this job's encoded notices, by (member, topic). An empty text deletes a notice."""
+        """See `Store.put_notices`."""
         self._store.put_notices(texts, self._job)

@@ -7,8 +7,9 @@ Rules kept here:
 - the copy is complete before the conversion begins, and stays until the user deletes it;
 - checkpoints never change, so they are hard-linked and not copied. A copy first takes only the size
   of the database. Later it also takes the space of the checkpoints that were deleted elsewhere;
-- going back loses nothing either: the converted data become such a copy themselves. After `kill -9`
-  the data of one of the two versions are in use, and the same command completes the rest;
+- going back loses nothing either: the converted data become such a copy themselves;
+- if going back is killed, the directory has the data of one of the two versions, and the same
+  command completes the rest;
 - like a backup, the copy's database lacks later decisions, so `stale_state` drops whatever may be
   outdated;
 - key files are not copied. All versions read them, and an earlier key may be revoked by now.
@@ -38,9 +39,7 @@ _NAME = re.compile(rf"{re.escape(DATABASE)}\.version-(\d+)")
 
 @dataclass(frozen=True, slots=True)
 class WentBack:
-    """The result of returning to a copy. `distrusted` has a sentence for each kind of state that
-    was dropped (`stale_state.distrust`).
-    """
+    """The result of returning to a copy. `distrusted` is from `stale_state.distrust`."""
 
     distrusted: dict[str, str]
 
@@ -80,7 +79,7 @@ def keep(data_dir: Path, version: int) -> Copy:
         closing(sqlite3.connect(unfinished / DATABASE)) as target,
     ):
         source.backup(target)
-    # Create it even if it stays empty; `go_back` checks whether it exists.
+    # Create it even if it stays empty: by it, `go_back` recognises a copy that covers added jobs.
     make_private_folder(unfinished / ADDED_JOBS)
     for relative_path in _checkpoint_folders(data_dir):
         _link_tree(data_dir / relative_path, unfinished / relative_path)
@@ -105,13 +104,14 @@ def go_back(data_dir: Path) -> WentBack | None:
             return None
         files.replace(older[0].folder, chosen)
     distrusted = {}
-    # Without its database, the copy is in use already, and an interrupted call has left only files
-    # to delete.
+    # The copy's database is removed when all work is done, and before the copy's other files. So if
+    # it is gone, an interrupted call has left only these files to delete.
     if (chosen / DATABASE).exists():
         # Keep the converted data, unless an interrupted call has replaced them already.
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
-        # Add the copy's checkpoints, switch to its database, and only then delete the others.
+        # Add the copy's checkpoints, switch to its database, and only then delete the others. So
+        # the database in use has its checkpoints at every moment.
         for relative_path in _checkpoint_folders(chosen):
             _link_tree(chosen / relative_path, data_dir / relative_path)
         distrusted = _replace_database(database, chosen / DATABASE)
@@ -121,7 +121,6 @@ def go_back(data_dir: Path) -> WentBack | None:
         covered = _checkpoint_folders(data_dir) if covers_added_jobs else [Path(CHECKPOINTS)]
         for relative_path in covered:
             _delete_others(data_dir / relative_path, chosen / relative_path)
-        # Remove the database first, so that a copy without its other files is never used again.
         files.remove(chosen / DATABASE)
     files.remove_tree(chosen)
     return WentBack(distrusted)

@@ -5,9 +5,8 @@ Rules kept here:
 - a member whose certificate is not valid by this machine's clock counts as a former member, but its
   row stays: the clock may be wrong, as before NTP has set it. It is still dialled, because another
   issuer may have renewed its certificate;
-- former members are stored apart, with the time of their absence. Their signatures are not checked
-  again, because there may be thousands;
-- on a full disk, the newest changes wait until there is room again;
+- other former members are stored apart, with the time at which their absence began. Their
+  signatures are not checked again, because there may be thousands;
 - a row that cannot be read is skipped, and is never fatal.
 """
 
@@ -97,8 +96,10 @@ class MemberKeeper:
         self._saved_revocations = remaining | by_key
 
     def remembered(self, signer: Signer | None) -> list[Member]:
-        """Return the other members from before the restart whose entries `signer` accepts now. The
-        others may be added later by `returned`.
+        """Return the stored members whose entries `signer` accepts now.
+
+        Call this before `former` and `returned`, which deal with the members whose certificates are
+        not valid now.
         """
         members = []
         for row in self._store.members():
@@ -169,8 +170,7 @@ class MemberKeeper:
         current = {
             m.entry.peer_id: m for m in table.members() if m.entry.peer_id != table.me.peer_id
         }
-        # Keep the rows of the members whose certificates are not valid now, unless the table has
-        # these members again.
+        # A member of `_not_valid_now` keeps its old row, unless the table has that member again.
         self._not_valid_now = {
             peer: entry for peer, entry in self._not_valid_now.items() if peer not in current
         }
@@ -196,7 +196,6 @@ class MemberKeeper:
             pass  # `Store.tell` reports the failure
 
     async def _save_revocations(self, table: Membership) -> None:
-        """Write the revocations that have changed. Raises StoreFailed."""
         saved = self._saved_revocations
         current = {_key(revocation): revocation for revocation in table.revocations.all()}
         new = [revocation for key, revocation in current.items() if saved.get(key) != revocation]
@@ -205,10 +204,9 @@ class MemberKeeper:
             await self.remember_revocations(new, ended)
 
     async def _save_former(self, table: Membership) -> None:
-        """Write the former members that have changed. Raises StoreFailed."""
         unix_offset_s = time.time() - trio.current_time()
         former = {entry.member.entry.peer_id: entry for entry in table.former}
-        for peer in self._not_valid_now:  # these stay in the table of regular members
+        for peer in self._not_valid_now:  # these keep their rows in the SQL table `members`
             former.pop(peer, None)
         changed = [
             (peer, {**_row(entry.member), "absent_since": entry.since + unix_offset_s})

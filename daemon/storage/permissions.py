@@ -20,9 +20,7 @@ log = logging.getLogger("gossipd")
 
 
 def close_to_others(data_dir: Path) -> None:
-    """Remove all rights of the group and of other users from the directory. If that is not
-    possible, log a warning. Raises OSError.
-    """
+    """Remove the rights of the group and of other users, or else log a warning. Raises OSError."""
     was_private = private.is_private(data_dir)
     # Never change a folder that is meant for all users, such as /tmp.
     if not private.is_for_all_users(data_dir):

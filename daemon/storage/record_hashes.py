@@ -1,7 +1,8 @@
 """Lists and deletes the hashes of the owner's records that gossipd keeps in its data directory.
 
-These hashes are as sensitive as the data, because trying all likely values reverses them. So
-backups leave them out, and a deletion of the data covers them. They are stored in three places:
+These hashes are as sensitive as the data, because a record can be found by hashing all likely
+values. So backups leave them out, and a deletion of the data covers them. They are stored in three
+places:
 
     place                            what it is for
     approved_records/                comparing a study's totals with earlier ones
@@ -31,8 +32,8 @@ APPROVED_RECORDS = "approved_records"
 PATTERNS = (f"{APPROVED_RECORDS}/*", f"*checkpoints/*{RECORDS}*")
 # The database keys of the digests. Each job has its own keys.
 DIGEST_KEYS = ("records_approved", "records_repeated")
-# The name of a file in approved_records/, finished or still being written. The groups capture the
-# job's id.
+# The name of a file in approved_records/, finished or still being written. In both forms, the group
+# captures the job's id.
 _STATE = re.compile(r"[0-9]+-([0-9a-f]*)-[0-9a-f]+\.(?:npz|cells)|([0-9a-f]*)\.part")
 
 
@@ -47,7 +48,7 @@ def files_by_job(data_dir: Path) -> dict[str, list[Path]]:
     for root in (data_dir, *data_dir.glob(f"{DATABASE}.*/")):
         folder_by_job = {"": root} | {folder.name: folder for folder in root.glob("jobs/*/")}
         for job, folder in folder_by_job.items():
-            # The second name is left over after a crash.
+            # A file with the second name is left over if a write has crashed.
             for pattern in (RECORDS, f".{RECORDS}.new"):
                 for path in sorted(folder.glob(f"checkpoints/*/{pattern}")):
                     files[job].append(path)

@@ -12,7 +12,6 @@ if its texts have no damaged characters. A table is *lost* if some of its rows m
 
 Rules kept here:
 - the damaged file is kept until the owner deletes it;
-- if the disk has too little space, only metrics are left out;
 - a table that was not read to its end may lack rows or have outdated rows, so it is trusted as
   little as a table from a backup (`stale_state`);
 - `kill -9` at any moment loses nothing: the new file is complete when it has the name that
@@ -48,7 +47,7 @@ CONTENT = {
     "sent": "the list of what was sent",
     "rounds": "metrics",
 }
-# The tables that can be large. They are copied last, and their readers skip damaged texts.
+# The tables that can be large. Their texts are not checked here: their readers skip damaged ones.
 METRICS = ("sent", "rounds")
 # The database key that lists the tables of which the last rescue may have lost rows.
 LOST = "damaged"
@@ -89,7 +88,6 @@ def is_intact(path: Path) -> bool:
         with closing(_connect(path)) as db:
             for name in _tables(db):
                 if name not in METRICS:
-                    # SQLite checks the table's structure, and `_is_sound` the texts in its rows.
                     if db.execute(f"PRAGMA quick_check({name})").fetchone() != ("ok",):
                         return False
                     if not all(_is_sound(row) for _, row in _small_rows(db, name)):
@@ -107,8 +105,6 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
     `schema` creates the tables; `version` is the `user_version` if the damaged file does not tell
     it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError.
     """
-    # Build the new database as `unfinished`. `whole_path` gives it the name from `_rescued` only
-    # when it is complete.
     unfinished = path.with_name(f"{path.name}.rescued.part")
     with (
         files.whole_path(_rescued(path), sync="contents", unfinished=unfinished),
@@ -123,15 +119,11 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
             db.execute("ATTACH ? AS damaged", (str(path),))
             (version,) = db.execute("PRAGMA damaged.user_version").fetchone()
         db.execute(f"PRAGMA main.user_version = {version:d}")
-        # Step 1: let SQLite copy each table that it can read.
         lost = [name for name in names if not _copy_table(db, name)]
         with suppress(sqlite3.Error):
             db.execute("DETACH damaged")
-        # Step 2: search the leaf pages for the rows of the other tables.
         for name in lost:
             _insert_leaves(db, name, path)
-        # What these tables hold may be outdated. `distrust` drops it, or lets it wait for the
-        # owner, and returns a sentence about each such item.
         distrusted = distrust(db, lost)
         if "tickets" in distrusted:  # they were cancelled, so report their table as lost too
             lost = sorted({*lost, "invitations"})
@@ -210,7 +202,7 @@ def _is_sound(row: Sequence[Value]) -> bool:
 def _copy_table(db: sqlite3.Connection, name: str) -> bool:
     """Copy a table as SQLite reads it. Returns False if rows may be missing."""
     try:
-        # Without ORDER BY, SQLite may copy rows without looking into them.
+        # Without ORDER BY, SQLite may copy rows without parsing them, and so miss their damage.
         db.execute(f"INSERT INTO main.{name} SELECT * FROM damaged.{name} ORDER BY rowid")
     except sqlite3.Error as error:
         # A missing table is no damage: an earlier release did not have it.
@@ -231,22 +223,21 @@ def _has_schema(db: sqlite3.Connection) -> bool:
 def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
     """Insert the rows of one table from the file's leaf pages.
 
-    If several rows have the same key, the row with the highest rowid is valid. The others are left
-    over in free pages.
+    If several rows have the same key, the row with the highest rowid is valid, so it is inserted
+    last. The others are left over in free pages.
     """
     column_types = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
     insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(column_types))})"
     rows = ((rowid, row) for rowid, row in _leaf_rows(path) if _is_row_of(name, column_types, row))
     try:
         db.execute("BEGIN")
-        # Insert in the order of the rowids, so that the highest wins. The METRICS tables may be
-        # large, and are not sorted in memory.
+        # The METRICS tables may be too large to be sorted in memory.
         for rowid, row in rows if name in METRICS else sorted(rows, key=_rowid):
             # SQLite stores an INTEGER PRIMARY KEY as NULL, because its value is the rowid.
             db.execute(insert, [rowid if value is None else value for value in row])
         db.execute("COMMIT")
     except sqlite3.Error as error:
-        # If the disk is full, go on without this table of metrics. Any other error is fatal.
+        # On a full disk, a table of metrics is left out.
         if name not in METRICS or getattr(error, "sqlite_errorcode", 0) != FULL:
             raise
         with suppress(sqlite3.Error):

@@ -1,11 +1,10 @@
 """Writes the metrics of training rounds to the store, in the background and in order.
 
 Rules kept here:
-- a round is written at once, unless another round was written in the last WRITE_S seconds. So very
-  short rounds share one transaction. That matters, because a transaction costs a tenth of such a
-  round;
-- saving a checkpoint ends that pause. So after `kill -9`, at most the rounds of the last WRITE_S
-  seconds are missing, and their training is lost too;
+- each write is followed by a pause of WRITE_S, so that very short rounds share one transaction. A
+  transaction would cost a tenth of such a round;
+- saving a checkpoint ends that pause (`hurry`). So `kill -9` loses at most the rounds of the last
+  WRITE_S seconds, and only rounds whose training is lost too;
 - code that reads the metrics calls `write` first, so that it finds all rounds;
 - if the disk is full, the rounds wait in memory.
 """
@@ -29,7 +28,7 @@ DISK_RETRY_S = 5.0
 
 
 class RoundLog:
-    """Writes metrics in the background, so that training does not wait for the disk."""
+    """Queues the metrics, so that training does not wait for the disk."""
 
     def __init__(self, store: JobStore, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._store = store

@@ -11,9 +11,6 @@ Rules kept here:
 - the entries are written every WRITE_S seconds and when the daemon ends. After `kill -9`, at most
   the last WRITE_S are missing;
 - if the disk is full, the entries wait in memory.
-
-The task that writes the log also reports failures of the database (`Store.tell`), because that task
-is always running.
 """
 
 from __future__ import annotations
@@ -37,7 +34,7 @@ TICKET = "ticket "
 
 
 class SentLog:
-    """Collects what neighbours are given, and writes it to the store."""
+    """Adds up the entries in memory until they are written."""
 
     def __init__(self, store: Store, report: Callable[[str, dict[str, Any]], None]) -> None:
         self._store = store
@@ -60,6 +57,7 @@ class SentLog:
             while True:
                 await trio.sleep(WRITE_S)
                 await self.write()
+                # This task always runs, so it also reports the database's failures.
                 self._store.tell(self._report)
         finally:
             with trio.CancelScope(shield=True):
@@ -80,9 +78,6 @@ class SentLog:
                     self._add(entry)
 
     def _add(self, new: Sent) -> None:
-        """Queue an entry, and add it up with a waiting entry for the same hour, peer, run
-        and kind.
-        """
         key = new.hour, new.peer, new.run, new.what
         if (known := self._waiting.get(key)) is not None:
             new = Sent(

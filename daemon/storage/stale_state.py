@@ -1,4 +1,4 @@
-"""Handles data that were restored from an earlier time: trust nothing that may have changed since.
+"""Distrusts restored data: drops or holds back all that may have changed since they were saved.
 
 Such *stale* state comes back from a backup, from the copy that `gossipd downgrade` returns to, and
 from the remains of a damaged database. Each calls `distrust` before the database is used, and says
@@ -49,15 +49,15 @@ STALE_AT = "stale_at"  # the Unix time at which older state has last come back
 DELETED_AT = "hashes_deleted_at"  # the Unix time at which the hashes of records were last deleted
 # Keys in the store, for each job.
 WITHDRAWAL_UNKNOWN = "withdrawal_unknown"  # 'yes' until the owner has approved the job again
-# The value of STALE_AT when the owner last approved further totals.
+# An approval of totals copies the value of STALE_AT to this key. The totals wait while they differ.
 TOTALS_APPROVED = "totals_approved_after"
 DELETION_APPROVED = "deletion_approved"  # the same for DELETED_AT
 
 # The keys of a job's approval (`spreading`), and of its changed records (`approved_records`).
 APPROVAL_PATTERNS = ("job_approved*", "records_approved")
-# Files whose secrets may have been revoked or used since. The secret of a run's totals must not
-# mask new values after it has masked values that were sent. And a relay's code follows from its
-# candidate key.
+# Files whose secrets may have been revoked or used since. A secret in totals/ gives the masks of a
+# run's totals, and a mask must not be used for two different values. The key in candidate/ gives a
+# relay's one-time code.
 SECRET_FILES = (
     "tokens.json",
     "control.token",
@@ -190,9 +190,7 @@ def _hold_private_training(db: sqlite3.Connection) -> str:
 
 
 def _name_secrets(_: sqlite3.Connection) -> str:
-    """Only return the sentence for the owner. There is nothing to do here, because `backup.restore`
-    does not unpack SECRET_FILES.
-    """
+    """Change nothing, because `backup.restore` does not unpack SECRET_FILES."""
     return (
         "those of the control API are dropped. The daemon writes new files control.token and"
         " read.token; for a named one: gossipctl token issue"

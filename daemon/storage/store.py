@@ -272,7 +272,7 @@ class Store:
         )
 
     def add_invitation(self, invitation: StoredTicket) -> None:
-        """Store a ticket; beyond MAX_INVITATIONS the oldest one is deleted."""
+        """Store a new ticket."""
         row = (invitation.hash, invitation.role, invitation.uses, invitation.expires_at)
         newest = "SELECT max(rowid) FROM invitations"
         old = f"SELECT hash FROM invitations WHERE rowid <= ({newest}) - ?"
@@ -298,7 +298,7 @@ class Store:
         ]
 
     def cancel_invitation(self, hashed: str) -> None:
-        """Let a ticket expire."""
+        """Cancel a ticket by setting its `expires_at` to 0."""
         self._db.write(("UPDATE invitations SET expires_at = 0 WHERE hash = ?", [(hashed,)]))
 
     def redeem(self, hashed: str, peer_id: str) -> bool:
@@ -387,7 +387,8 @@ class Store:
             for key in ("accuracy_after", "test_loss", "reported")
         ]
         metrics = []
-        # From each span of `width` rounds, take the last round with such a key, or else the last.
+        # Only a round with an evaluation has one of these keys. From each span of `width` rounds,
+        # take the last such round, or else the last round.
         for start in range(first, last + 1, width):
             bounds = (run, start, start + width)
             for query in (*queries, within):
@@ -397,7 +398,7 @@ class Store:
         return metrics
 
     def add_sent(self, entries: Iterable[Sent]) -> None:
-        """Add entries to the log of sent data. Entries are never deleted."""
+        """Add entries to the log of sent data. Entries with the same key are added up."""
         rows = [dataclasses.astuple(entry) for entry in entries]
         self._db.write(
             (
@@ -426,7 +427,7 @@ class Store:
         return [Sent(*row) for row in rows]
 
     def add_private_steps(self, taken: PrivateSteps) -> None:
-        """Count steps before they are taken. This also survives a loss of power."""
+        """Count private steps before they are taken. The count survives a loss of power."""
         insert = "INSERT INTO private_steps VALUES (?, ?, ?, ?)"
         add = "ON CONFLICT DO UPDATE SET steps = steps + excluded.steps"
         self._db.write((f"{insert} {add}", [dataclasses.astuple(taken)]), durable=True)
@@ -450,7 +451,7 @@ class Store:
         return [row[0] for row in self._db.read("SELECT DISTINCT job FROM rounds")]
 
     def rename_run(self, old: str, new: str) -> None:
-        """Rename a run."""
+        """Change a run's name in its stored rounds."""
         self._db.write(("UPDATE rounds SET job = ? WHERE job = ?", [(new, old)]))
 
     def tell(self, report: Callable[[str, dict[str, Any]], None]) -> None:
@@ -462,6 +463,7 @@ def _former_key(peer: str) -> str:
     """Return the key in `meta` for a former member.
 
     Former members are not in the table `members`, because releases before 0.5.0 would take such a
-    row for a recent absence. The key is short, because `rescue` recognises keys by their length.
+    row for a recent absence. The key has only a part of the id, because `rescue` recognises keys by
+    their length.
     """
     return f"former {peer[:30]}"
