@@ -130,7 +130,7 @@ def attach(
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
 
-    # 1. Say which run the script asks for, and how to complete its job if the run is new.
+    # Say which run the script asks for, and how to complete its job if the run is new.
     target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
     records = samples if passes_samples else found_samples
@@ -139,7 +139,7 @@ def attach(
     )
     request = RunRequest(target, run, fitter, ranks)
 
-    # 2. Describe the script, for the learner or for the laboratory in its place.
+    # Describe the script, for the learner or for the laboratory in its place.
     trained.has_stepped = has_trained or _has_trained_already(trained, optimizers)
     laboratory = None
     if (folder := laboratory_folder()) is not None:
@@ -162,7 +162,7 @@ def attach(
         privately=privately,
     )
 
-    # 3. Connect, and wait for the first turn.
+    # Creating the `Peer` connects it, and waits for the first turn.
     peer_key = _replace_earlier_peer(target, request)
     peer = Peer(
         trained,
@@ -177,7 +177,6 @@ def attach(
         correction=correction,
     )
 
-    # 4. Warn if the run's model or length is not what the script may expect.
     script.check_first_model(peer)
     if not peer.finished:
         remember(peer_key, peer)
@@ -210,8 +209,8 @@ def _peer_without_daemon(
     peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=evaluate)
     # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
-        # The comparison loads other models into the weights. That is impossible at the exit of a
-        # script with several processes.
+        # The comparison also evaluates other models, by loading them into `weights`. That is
+        # impossible at the exit of a script with several processes.
         weights = trained.weights if ranks.count == 1 else None
         if evaluate is not None:
             evaluate = in_evaluation_mode(trained.declared.model, evaluate)
@@ -288,7 +287,8 @@ class _Script:
             why_uncorrected = why_uncorrected or "another of its processes has too little memory"
         if self.whole_turns:
             why_uncorrected = self.why_turns_uncorrected
-        # The peers compare their frozen weights, except the `shared` and `personal` tensors.
+        # The peers compare their frozen weights. `shared` and `personal` tensors change, and so are
+        # left out.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(

@@ -130,7 +130,6 @@ def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average
 
 
 def _named(x: object) -> Mapping[str, Any]:
-    """Return the caller's value as a dictionary. A single tensor gets the name SINGLE."""
     return x if isinstance(x, Mapping) else {SINGLE: x}
 
 
@@ -181,7 +180,7 @@ def _post_file(
                     yield response, stack.enter_context(memory.as_file())
                     return
                 # A 404 means a daemon of 0.4.0, or a proxy that has dropped the descriptor. Then
-                # the file is sent through the socket below.
+                # the file is sent through the socket after all. Any other response is a failure.
                 if response.status != 404:
                     yield response, response
                     return
@@ -191,8 +190,8 @@ def _post_file(
 
 
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
-    """Return the error for a response that has no mean. Raises ControlError for a status that is
-    not one of the daemon's usual refusals.
+    """Return the error for a response that has no mean. For an unexpected status, the error is
+    raised instead.
     """
     # An older daemon lacks the path (404), or lacks the method GET on it (405).
     if response.status in (404, 405):
@@ -258,7 +257,6 @@ def _check_layout(header: Mapping[str, Any], arrays: Mapping[str, Any]) -> None:
     own_layout = {name: f"{_dtype(array)}{list(array.shape)}" for name, array in arrays.items()}
     if mean_layout == own_layout:
         return
-    # Name the first tensor that differs.
     name = min(
         name
         for name in {*mean_layout, *own_layout}
@@ -315,9 +313,7 @@ def _bytes_of(array: Any) -> memoryview:
 
 
 def _like(original: Any, mean: Any) -> Any:
-    """Convert a mean to the form of the `original` value: move a tensor to the original's device,
-    and return a numpy scalar for a numpy scalar.
-    """
+    """Give a mean the device of the `original` tensor, or make it a scalar if the `original` is."""
     if _is_tensor(original):
         return mean.to(original.device)
     return mean[()] if isinstance(original, sys.modules["numpy"].generic) else mean

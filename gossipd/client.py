@@ -40,8 +40,8 @@ NOT_ALLOWED = 4
 TIMED_OUT = 5
 LABORATORY = "GOSSIPD_LABORATORY"  # see `laboratory_folder`
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
-# An upload checks for an early refusal after each piece of this size. A daemon reads four more
-# pieces after it has refused.
+# An upload checks for an early refusal after each piece of this size. A daemon that has refused
+# still reads four pieces, so the check comes before the connection is reset.
 PIECE_BYTES = 1 << 20
 WHY_CLOSED = (
     "it may be ending, or have too many connections: end other clients of its control API, and try"
@@ -317,7 +317,6 @@ def request(
         sock = target.connect()
         connection.sock = sock if descriptor is None else _PassingSocket(sock, descriptor)
         with http.client.HTTPResponse(sock, method=verb) as response:
-            # A body that comes in pieces may be large, so stop sending it if the daemon refuses.
             if body is not None and not isinstance(body, bytes):
                 body = _until_answered(body, sock, response)
             with connection_errors(target):
@@ -340,7 +339,7 @@ class _PassingSocket:
         from gossipd.system import channels
 
         if self._descriptors:
-            # A sandbox may forbid it. The daemon then answers that it has got no descriptor.
+            # A sandbox may forbid passing a descriptor. The daemon then answers that it got none.
             with suppress(OSError):
                 # `send` returns how many bytes went with the descriptor; the rest follows.
                 data = data[channels.send(self._socket, data, self._descriptors) :]

@@ -31,9 +31,9 @@ def thread_variables(processes: int = 1) -> dict[str, str]:
 def script_thread_variables(command: Sequence[str]) -> dict[str, str]:
     """Return `thread_variables` for the command of a training script.
 
-    The result is empty if the command's number of processes is unknown. Otherwise each of its
-    processes would take all usable cores, whereas torchrun by default gives each process one
-    thread.
+    The result is empty if the command's number of processes is unknown. Assuming one process would
+    be harmful: each of several would then take all usable cores, whereas torchrun by default gives
+    each one thread.
     """
     program = Path(command[0]).name if command else ""
     if not (program.startswith(("python", "torchrun")) or program.endswith(".py")):

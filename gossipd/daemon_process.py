@@ -32,8 +32,8 @@ from gossipd.system.private import make_private_folder, open_private
 
 LOG_NAME = "daemon.log"  # the daemon limits the size of this file
 # The longest wait for a start. A daemon waits up to a minute for other programs that read its data
-# directory, and another minute for the peer that issued its ticket. Then it ends with a reason,
-# which is worth waiting for.
+# directory, and another minute for the peer that issued its ticket. Wait longer than both, so that
+# the user gets the daemon's own reason for giving up.
 START_S = 180.0
 POLL_S = 0.02  # a small part of the fastest start
 SHOWN_LINES = 20  # the last lines of a failed start that are shown: enough for a traceback
@@ -76,7 +76,7 @@ class DaemonLog:
         return "\n".join(self._other_lines)
 
     def read(self) -> list[LogWarning]:
-        """Read the new lines, and return the warnings among them."""
+        """Read the new lines into `announcements` and `failure`. Returns the new warnings."""
         warnings = []
         for line in self._new_lines():
             if entry := ENTRY.fullmatch(line):
@@ -133,7 +133,7 @@ def start_daemon(
     `socket_path` is the daemon's control socket, if that is not the default. `on_waiting` is called
     regularly with the new warnings from the log, and may raise to give up. `wrapper` is for tests:
     a command that is run in place of `gossipd`. It gets the flags on its command line, and does not
-    end by itself.
+    end with this process.
 
     Raises ControlError with the reason why the daemon cannot start."""
     flags = ["--log-format=text", *flags, "--json"]

@@ -41,11 +41,10 @@ WAKE_S = 1.0  # the timeout of one read; Windows handles Ctrl-C only between two
 
 
 def follow(target: Target, *, prefix: str, since: int | None) -> Iterator[DaemonEvent]:
-    """Yield the stored events whose number is above `since`, and then new events, until the daemon
-    stops. Only events whose kind begins with `prefix` are yielded. If events are missing, an event
-    of the kind `gap` takes their place, whatever `prefix` is.
+    """Carry out `Daemon.events`. An event of the kind `gap` is yielded whatever `prefix` is.
 
-    Raises ControlError, also if the connection breaks or the token is revoked."""
+    Raises ControlError, also if the connection breaks or the token is revoked.
+    """
     headers = target.headers()
     host = headers.pop("Host")
     params = {"prefix": prefix, **({} if since is None else {"since": since})}
@@ -79,7 +78,7 @@ class Websocket:
         self._send(Request(host, target.path, extra_headers=extra))
 
     def send(self, text: str) -> None:
-        """Complete the handshake, then send one message."""
+        """Wait for the end of the handshake, and send one message. Call this only once."""
         while True:
             for event in self._events():
                 if isinstance(event, AcceptConnection):
@@ -154,7 +153,6 @@ class Websocket:
         return events
 
     def _refused(self) -> ControlError:
-        """Build the error for a refused handshake from its HTTP status and body."""
         assert self._refusal is not None
         status, body = self._refusal
         reason = body[:REASON_BYTES].decode(errors="replace").strip()

@@ -11,8 +11,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
-# A digit has 56 bits, so the sum over 64 sites fits an int64. The first digit has only 48 bits,
-# which leaves room for the marker INVALID.
+# value = digits[0] * UNITS[0] + digits[1] * UNITS[1] + digits[2] * UNITS[2]. A digit has 56 bits,
+# so the sum over 64 sites fits an int64. The first digit has only 48 bits, so its sum stays below
+# INVALID / 2, unless a site has sent the marker INVALID.
 UNITS = (2.0**40, 2.0**-16, 2.0**-72)
 LARGEST = 2.0**48 * UNITS[0]
 INVALID = 1 << 56

@@ -88,13 +88,14 @@ class GossipHandler:
         resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
-            # `proposed_steps` takes a very large `epochs` for "no limit". Pass 0 to turn that off,
+            # `proposed_steps` reads a very large `epochs` as "no limit". Pass 0 to turn that off,
             # because segmentation models are often really trained for a thousand epochs.
             defaults["steps"] = proposed_steps(
                 self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
-        # This early call makes each exchange wait for the `step` that reports the batch's loss.
+        # A script that has called `step` is expected to do so after each optimizer step. So this
+        # call makes even the first exchange wait for the batch's loss.
         peer.step()
         if peer.is_in_job or peer.finished:
             wanted_steps = self._options.get("steps", self._wanted_steps)
@@ -132,8 +133,9 @@ class GossipHandler:
             schedule.move_to(done // engine.state.epoch_length if counts_epochs else done)
 
     def _after_iteration(self, engine: Any) -> None:
-        """Count a step. If the run ends within an epoch, the handlers of that epoch's end still get
-        called."""
+        """Report the loss. If the run has ended, end only the epoch, so that the handlers of its
+        end still run; `_after_epoch` then stops the trainer.
+        """
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
         # With rounds by the clock, the number of steps is not known in advance.
@@ -145,7 +147,6 @@ class GossipHandler:
             engine.terminate_epoch()
 
     def _after_epoch(self, engine: Any) -> None:
-        """After the last epoch, wait for the joint model. Stop the trainer if the run has ended."""
         assert self.peer is not None
         if engine.state.epoch == engine.state.max_epochs:
             self._wait_for_joint_model(engine)

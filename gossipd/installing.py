@@ -3,8 +3,8 @@
 gossipd is not on PyPI, so the command never asks for gossipd by name. It names the clone or the
 wheel from which gossipd was installed (PEP 610), or else the missing libraries themselves.
 
-The command contains paths of this machine. So it is shown only to the local user, and is never sent
-to another peer. Building it reads files, so do not build it at import time for a constant.
+The command contains paths of this machine, so it is never sent to another peer. Building it reads
+files, so do not do that at import time.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def memory_with(parts: Sequence[memoryview]) -> Iterator[PassedMemory | None]:
 
 
 def _take() -> PassedMemory:
-    """Take the most recently used block from the pool, or create a block. Raises OSError."""
+    """Take the most recently used block, or create one. Raises OSError."""
     try:
         timer, memory = _idle.popitem()
     except KeyError:
@@ -69,7 +69,6 @@ def _fill(memory: PassedMemory, parts: Sequence[memoryview]) -> bool:
 
 
 def _keep(memory: PassedMemory) -> None:
-    """Put a block back into the pool, with a timer that frees it."""
 
     def free() -> None:
         if _idle.pop(timer, None) is not None:

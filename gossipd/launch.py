@@ -80,7 +80,7 @@ def module_command(module: str) -> list[str]:
 
 def run_module(module: str) -> None:
     """Run a module as the main program. `sys.modules["__main__"]` remains this file, so that
-    workers of `multiprocessing` install the import hook too (see the end of this file).
+    workers of `multiprocessing` install the import hook too.
     """
     runpy.run_module(module, run_name="__main__")
 

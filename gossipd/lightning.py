@@ -63,8 +63,7 @@ class GossipCallback(Callback):
         self._has_begun = False  # whether `on_train_start` has run in this `fit()`
         # The Trainer's original max_epochs and max_steps; None until `_raise_limits` raises them.
         self._original_limits: tuple[int | None, int] | None = None
-        # Whether the joint model arrived in `on_train_batch_end`. That is before the Trainer saves
-        # the epoch's checkpoint, so that checkpoint can hold the joint model.
+        # Whether the joint model arrived in `on_train_batch_end`, before the epoch was saved.
         self._ends_in_batch = False
         # By the path and score of each best checkpoint: whether it has a joint model.
         self._is_joint_at: dict[tuple[str, float], bool] = {}
@@ -83,14 +82,15 @@ class GossipCallback(Callback):
         self._is_joint_at = dict.fromkeys(_best_checkpoints(trainer), False)  # from before a resume
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
-        defaults = _attach_defaults(trainer, pl_module)  # the user's options override these
+        defaults = _attach_defaults(trainer, pl_module)
         if "steps" not in self._options and not trainer.fast_dev_run:
             epochs = self._wanted_step_count / _epoch_steps(trainer)
             defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
-        # This early call makes each exchange wait for the `step` that reports the batch's loss.
+        # A script that has called `step` is expected to do so after each optimizer step. So this
+        # call makes even the first exchange wait for the batch's loss.
         peer.step()
         if peer.is_in_job or peer.finished:
             # Lightning stops at whichever limit comes first, so the advice names both.
@@ -115,8 +115,8 @@ class GossipCallback(Callback):
         """
         if self.peer is None or not self.peer.is_in_job:
             return
-        # Convert the run's progress into the Trainer's steps. For example, halfway through the run,
-        # a Trainer that wants 1,000 steps is at step 500 of its schedule.
+        # For example, halfway through the run, a Trainer that wants 1,000 steps is at step 500 of
+        # its schedule.
         steps = (
             self.peer.steps_done * (self._wanted_step_count or self.peer.steps) // self.peer.steps
         )
@@ -127,14 +127,13 @@ class GossipCallback(Callback):
     def on_train_batch_end(
         self, trainer: Any, pl_module: Any, outputs: Any, batch: Any, batch_idx: int
     ) -> None:
-        """Report the batch's loss. Lightning has divided the loss by the number of accumulated
-        batches, which is undone here. After the last batch, wait for the joint model, so that the
+        """Report the batch's loss. After the last batch, wait for the joint model, so that the
         Trainer validates and saves that model.
         """
         assert self.peer is not None
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else outputs
         if loss is not None and pl_module.automatic_optimization:
-            loss = loss * trainer.accumulate_grad_batches
+            loss = loss * trainer.accumulate_grad_batches  # Lightning has divided it by this
         self.peer.step(loss=loss)
         # With rounds by the clock, the number of steps is not known in advance.
         if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
@@ -180,11 +179,11 @@ class GossipCallback(Callback):
         if self.peer is None:
             return
         wait_for_joint_model(self.peer)
-        # Warn unless every ModelCheckpoint is sure to have saved the joint model. For that, the
-        # model must have arrived before the last epoch's end, and each epoch must be saved.
         savers = trainer.checkpoint_callbacks if self.peer.finished else []
         for path, score in _best_checkpoints(trainer) if savers else ():
             tell_of_best(path, is_joint=self._is_joint_at.get((path, score), False))
+        # A ModelCheckpoint is sure to have the joint model only if it saves every epoch, and the
+        # model has arrived before the last epoch's end.
         if any(not self._ends_in_batch or not _saves_last_epoch(saver) for saver in savers):
             say(
                 "the module has the joint model, but ModelCheckpoint's files may be older ones of"
@@ -232,13 +231,10 @@ def _epoch_steps(trainer: Any) -> float:
 
 
 def _wanted_steps(trainer: Any, max_epochs: int | None, max_steps: int) -> int:
-    """Return the optimizer steps that the Trainer wants; 0 if they have no end. Lightning's
-    `max_steps` counts the steps of all optimizers, whereas gossipd counts the steps of one
-    optimizer.
-    """
+    """Return the optimizer steps that the Trainer wants; 0 if they have no end."""
     limits = [math.inf]
     if max_steps > 0:
-        limits.append(max_steps // max(1, len(trainer.optimizers)))
+        limits.append(max_steps // max(1, len(trainer.optimizers)))  # it counts all optimizers
     if max_epochs is not None and max_epochs > 0:
         limits.append(max_epochs * _epoch_steps(trainer))
     return 0 if math.isinf(min(limits)) else int(min(limits))

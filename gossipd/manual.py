@@ -12,7 +12,7 @@ INSTALLED = Path(__file__).parent / "docs"
 FOLDER = INSTALLED if INSTALLED.is_dir() else Path(__file__).parents[1] / "docs"
 # Matches one toctree in index.md: the title of a part of the manual, and the names of its pages.
 TOCTREE = re.compile(r"^:caption: (.+)\n([^`]+)", re.MULTILINE)
-# Further topics, which earlier releases had as pages.
+# The names of pages in earlier releases, and the pages that have their content now.
 ALIASES = {
     "guide": "guide/one-machine",
     "performance": "reference/bandwidth",

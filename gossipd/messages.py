@@ -1,7 +1,6 @@
 """Defines `Message`: a finding and its remedies, worded for the terminal and for the page.
 
-A terminal has flags, and the page has form fields. So the code that finds a problem writes both
-wordings:
+The wordings differ because a terminal has flags, and the page has form fields:
 
     Message(
         "1.234 may be a fraction or a thousand",

@@ -99,7 +99,9 @@ def split(
 
 
 def _class_numbers(labels: Any, kind: str) -> Tensor:
-    """Number the classes in their order, from 0. Returns int64 [n]."""
+    """Return each record's class as its rank among the sorted classes: int64 [n], from 0. For a
+    `kind` that ignores classes, all are 0.
+    """
     import numpy
     import torch
 

@@ -6,8 +6,8 @@ when a turn's steps are done.
 Rules kept here:
 - if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
   the calls of `Peer.step`;
-- the exchange happens right after a turn's last optimizer step. But if the script calls `Peer.step`
-  after each optimizer step, the exchange waits for that call, which brings the loss;
+- the exchange happens right after a turn's last optimizer step, or in the call of `Peer.step` that
+  follows it, if the script makes such calls;
 - a private script (`gossipd.private`) calls `may_step` before each step;
 - a peer that has left its job keeps no reference to the model, so the model is freed when the
   script drops it.
@@ -130,7 +130,7 @@ class Peer:
         `training.local_steps`, however many this script takes."""
         self.part, self.parts = part()
         """This peer's part of a shared data set, from 0, and the number of parts."""
-        self._is_alone = attach is None  # whether the script trains without a network
+        self._is_alone = attach is None
         # This is set only while the script's weights may still be the run's final weights.
         self._late_reports: LateReports | None = None
         self._end_warnings = EndWarnings(is_enabled=not (in_trainer or laboratory_folder()))
@@ -159,17 +159,16 @@ class Peer:
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
         self._is_final_model_joint = False
-        # These two are used only after the peer has left its job: the last value of `steps_done`,
-        # and whether a hook reports the optimizer's further steps. Without that hook, each call of
-        # `step` is taken as such a step.
-        self._final_steps = 0
+        # These two are used only after the peer has left its job. A further step then means that
+        # the weights are no longer the run's. `_sees_later_steps` says whether a hook on the
+        # optimizer reports such steps; without it, each call of `step` counts as one.
+        self._final_steps = 0  # the last value of `steps_done`
         self._sees_later_steps = False
         # Whether the script has called `step` since the last optimizer step. For a private script's
         # first step this is assumed: if it is wrong, `may_step` does the exchange.
         self._was_step_called = privately is not None
         self._is_replaced = False  # whether a later `attach` has taken this peer's place
         self._calls_since_optimizer_step = 0  # of `step`
-        # Keep `torch.compile` from tracing this class's methods.
         _hider.hide()
         if optimizers is None and trained.exchanged():
             listen_to_steps(_hider)
@@ -222,7 +221,6 @@ class Peer:
             if training.late_edits is not None:
                 training.late_edits.forget()
             turns.after_step()
-        # Warn if the script keeps calling `step` while its optimizer takes no steps.
         if training.optimizers is not None:
             self._calls_since_optimizer_step += 1
             training.handover.check_idling(self._calls_since_optimizer_step)
@@ -251,7 +249,7 @@ class Peer:
         call this while no other method runs."""
         if self._training is not None:
             steps = self._turns.steps
-            steps.taken = 0 if steps.taken else 1
+            steps.taken = 0 if steps.taken else 1  # alternate, so that the number changes
             self._training.connection.send("step", steps=steps.taken)
 
     @property
@@ -274,8 +272,9 @@ class Peer:
         self._refuse_if_captured()
         self._turns.steps.taken += steps
         self._calls_since_optimizer_step = 0
-        # If the script has called `step` after its previous optimizer step, it will probably do so
-        # again. Then that call does the work, because it brings the loss. Otherwise do it now.
+        # `after_step` exchanges the weights if the turn is over. If the script has called `step`
+        # after its previous optimizer step, it will probably do so again. Then leave `after_step`
+        # to that call, which brings the loss.
         if self.is_in_job and not self._was_step_called:
             self._turns.after_step()
             if training.late_edits is not None:

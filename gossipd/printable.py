@@ -16,7 +16,6 @@ from typing import Any, TextIO, TypeVar, cast
 
 Answer = TypeVar("Answer")
 
-# Matches a stretch of text without line ends and tabs.
 BETWEEN_SPACING = re.compile(r"[^\n\t]+")
 
 

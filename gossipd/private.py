@@ -38,7 +38,7 @@ from gossipd.script.protocol import Message, Refused
 
 # How many normally distributed numbers are drawn at a time: 16 MB.
 PORTION = 1 << 21
-# The same on a GPU, where the numbers and the intermediate results take 8 MB.
+# `add_noise` draws this many at a time on a GPU. With the intermediate results, they take 8 MB.
 GPU_PORTION = 1 << 18
 CPU = torch.device("cpu")
 NOT_PRIVATE = (
@@ -65,6 +65,7 @@ class Secret:
             self._renew()
         self._left -= needed
         words = np.frombuffer(self._stream.update(bytes(needed)), dtype=np.uint64)
+        # Keep the 53 highest bits of each word, which is what a float64 can hold.
         return torch.from_numpy((words >> np.uint64(11)) * 2.0**-53)
 
     def normal(self, count: int, device: torch.device = CPU) -> Tensor:
@@ -79,7 +80,6 @@ class Secret:
         return drawn
 
     def _renew(self) -> None:
-        """Start a new ChaCha20 stream with a new random key."""
         # The first 4 of the 16 bytes are the block counter (RFC 8439, 2.3). It starts at 0, because
         # the cipher fails when the counter overflows, after 2**32 blocks of 64 bytes.
         key = os.urandom(32)
@@ -158,13 +158,12 @@ def attach(
 
     if torch.distributed.is_available() and torch.distributed.is_initialized():
         raise Refused("a private script must be one process, or a record could count several times")
-    # Let opacus wrap the loader, the model and the optimizer. The batches are drawn from the secret
-    # generator. The noise and the clipping norm are placeholders until `on_turn` sets them.
     secret = Secret()
     loader = DPDataLoader.from_data_loader(loader)
     records: Any = loader.dataset
     batches = RandomBatches(secret, len(records), 1 / len(loader))
     vars(loader)["batch_sampler"] = batches  # DataLoader has no other way to replace it
+    # The noise and the clipping norm are placeholders until `on_turn` sets them.
     module, dp_optimizer, loader = PrivacyEngine().make_private(
         module=model, optimizer=optimizer, data_loader=loader, poisson_sampling=False,
         noise_multiplier=0.0, max_grad_norm=1.0,
@@ -190,7 +189,7 @@ def attach(
 
 def _use_secret_noise(dp_optimizer: Any, secret: Secret) -> None:
     """Replace the method `add_noise` of opacus' optimizer by one that draws from `secret`."""
-    # These references are weak, because the optimizer keeps the function below.
+    # The optimizer keeps the function below, so strong references to it would form a cycle.
     add_opacus_noise = weakly(dp_optimizer.add_noise)
     optimizer: Any = weakref.proxy(dp_optimizer)
 

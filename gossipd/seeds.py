@@ -26,5 +26,5 @@ def integer(seed: int, peer_part: int, purpose: str) -> int:
 
 
 def generator(seed: int, peer_part: int, purpose: str) -> torch.Generator:
-    """A fresh CPU generator, seeded by `integer`."""
+    """Return a new CPU generator whose numbers (seed, peer_part, purpose) determine."""
     return torch.Generator().manual_seed(integer(seed, peer_part, purpose))

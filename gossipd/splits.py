@@ -23,9 +23,9 @@ from torch import Tensor
 
 from gossipd.seeds import SHARED, generator, integer
 
-# A part with fewer samples could hardly fill a batch. With strong skew and many parts, a random
-# draw often misses this minimum. After REDRAWS attempts, samples are moved from the largest parts
-# instead.
+# A part with fewer than MINIMUM_SAMPLES could hardly fill a batch. With strong skew and many parts,
+# a random draw often misses this minimum. After REDRAWS attempts, samples are moved from the
+# largest parts instead.
 MINIMUM_SAMPLES = 10
 REDRAWS = 20
 
@@ -77,9 +77,9 @@ def gamma_similarity(labels: Tensor, partition: Settings, seed: int) -> list[Ten
     """⌊gamma · n⌋ random samples are split iid, the others in blocks sorted by label.
 
     This is ByzFL's `gamma_similarity_niid`, and the "similarity" of Karimireddy et al. 2020
-    (SCAFFOLD, arXiv:1910.06378, section 7). A gamma of 1 gives `iid`, and 0 gives `extreme`. There
-    are two differences from ByzFL. It takes the first samples for the iid portion, not random
-    samples. And the sizes of its parts may differ by two, not only by one.
+    (SCAFFOLD, arXiv:1910.06378, section 7). A gamma of 1 gives `iid`, and 0 gives `extreme`. Unlike
+    here, ByzFL takes the first samples for the iid portion, and the sizes of its parts may differ
+    by two.
     """
     order = _shuffled(labels, seed)
     iid_count = int(partition.gamma * len(labels) + 1e-9)
@@ -134,7 +134,7 @@ def quantity(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
 
 
 def label_separated(labels: Tensor, partition: Settings, seed: int) -> list[Tensor]:
-    """Every class belongs to one part: the existing classes in order, split as by array_split.
+    """Each part gets all samples of a few consecutive classes.
 
     NVFlare's MNIST example (advanced/distributed_optimization/3-mnist): ten classes in four parts
     are {0, 1, 2} {3, 4, 5} {6, 7} {8, 9}.
@@ -162,7 +162,6 @@ def _shuffled(labels: Tensor, seed: int) -> Tensor:
 
 
 def _by_label(labels: Tensor, indices: Tensor) -> Tensor:
-    """`indices` sorted by label (stable)."""
     return indices[labels[indices].argsort(stable=True)]
 
 

@@ -124,7 +124,6 @@ def start(
     It keeps its other settings, and a warning names the arguments that may have no effect. Raises
     ControlError with the reason why the daemon cannot start.
     """
-    # Check the arguments, and convert them to flags of `gossipd start`.
     if isinstance(flags, str):
         raise ControlError(USAGE, 'flags must be a list, such as ["--threads", "1"]')
     tickets = [join] if isinstance(join, str) else list(join or ())
@@ -139,7 +138,6 @@ def start(
     folder = data_dir_of(data_dir).expanduser().absolute()
     # Ignore GOSSIPD_URL and GOSSIPD_JOB, which refer to another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
-    # Reuse a daemon that runs in this folder, unless it is about to end.
     _wait_while_stopping(target)
     settings = [*start_flags, "detach=True"] if detach else start_flags
     if is_running(target):
@@ -192,10 +190,9 @@ def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
     """Stop a daemon and wait for it. Returns False if it had to be killed."""
     if process.poll() is not None:
         return True
-    # A paused process could not answer. Ask through the API first. If that fails, the daemon may be
-    # ending already, so wait briefly before SIGTERM. Kill it only after STOP_S.
-    processes.resume(process)
+    processes.resume(process)  # a paused process could not answer
     if not ask_to_stop(process.pid, target):
+        # The daemon may be ending already, so wait briefly before SIGTERM.
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(ENDING_S)
         process.terminate()
@@ -226,10 +223,8 @@ def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> Star
     """Return the daemon that runs already, as when a cell is run again."""
     folder = target.socket_path.parent
     child = _children.get(folder.resolve())
-    # The entry counts only if this very process has started that daemon, and it still runs.
     if child is not None and (child.parent != os.getpid() or child.process.poll() is not None):
         child = None
-    # Warn of each flag that the running daemon is not known to have.
     unused = [flag for flag in flags if child is None or flag not in child.flags]
     if unused:
         warnings.warn(

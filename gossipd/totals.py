@@ -90,7 +90,6 @@ def _ask(terms: bytes, label: str) -> bytes:
     daemon = connect()
     text = base64.b64encode(terms).decode()
     last_reason = ""
-    # Repeat the call until the sum is there, and print each new reason for the wait.
     while True:
         refuse_if_preempted()
         answer = daemon.call(

@@ -85,9 +85,9 @@ class GossipCallback(TrainerCallback):
     def on_train_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Attach to the daemon, and wait for the first turn."""
         loader = context.get("train_dataloader")
-        # If `on_init_end` has raised `max_steps`, the Trainer has sized its loop by now, so the
-        # value can be restored. `scheduled_steps` is the length for which the scheduler was made:
-        # the raised length if the Trainer has made it, and the real length if the script has.
+        # `scheduled_steps` is the length for which the scheduler was made. If `on_init_end` has
+        # raised `max_steps`, that is the raised length for the Trainer's scheduler, and the
+        # original length for one that the script has made.
         self._can_exceed_own_steps = state.max_steps >= ENDLESS_STEPS
         scheduled_steps = state.max_steps
         if self._own_max_steps is not None:
@@ -98,14 +98,14 @@ class GossipCallback(TrainerCallback):
             scheduled_steps = state.max_steps
         defaults = self._attach_defaults(args, state, context)
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
-        # This early call makes each exchange wait for the `step` that reports the turn's loss.
+        # A script that has called `step` is expected to do so after each optimizer step. So this
+        # call makes even the first exchange wait for the turn's loss.
         peer.step()
         self._logged_at = self._turn_began_at = state.global_step
         self._turn_loss_sum = 0.0
         self._exchanges_at_next_log = False
         self._schedule = None
         self._joint_steps = set()
-        # The job may be finished already; then the Trainer stops at once.
         self._is_in_network = peer.is_in_job or peer.finished
         control.should_training_stop = peer.finished
         if self._is_in_network:
@@ -115,7 +115,6 @@ class GossipCallback(TrainerCallback):
         is_by_clock = bool(peer.round_s)
         if is_by_clock and not self._can_exceed_own_steps:
             say(MAY_END_EARLY.format(state.max_steps))
-        # Take control of the learning rate scheduler, so that it follows the run's progress.
         if can_follow(scheduler := context.get("lr_scheduler")):
             self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
         elif scheduler is not None:
@@ -267,9 +266,7 @@ class _RunSchedule:
         self._schedule.move_to(peer.steps_done * self._steps // peer.steps)
 
     def _described(self, steps: int) -> Any:
-        """Build the schedule that the TrainingArguments describe, for `steps` steps. Returns the
-        function from the step to the factor of the learning rate.
-        """
+        """Return the rule that the TrainingArguments describe for `steps` steps."""
         args = self._args
         rate = self._scheduler.optimizer.defaults.get("lr")
         # Only the rule is needed, so the scheduler is built for a dummy optimizer.
@@ -303,7 +300,6 @@ def _return_to_own_length(args: Any, state: Any, loader: Any) -> None:
 
 
 def _is_same(rule: Any, other: Any) -> bool:
-    """Whether two rules of a schedule are the same function with the same keyword arguments."""
     are_rules = isinstance(rule, partial) and isinstance(other, partial)
     return are_rules and (rule.func, rule.keywords) == (other.func, other.keywords)
 
