@@ -304,8 +304,10 @@ class Bootstrapper:
             count = len(self._local.overlay.graph.learners())
             return list(donors) if has_joint_model(self._job, count) else []
         # Donors that hold the same joint model announce equal forms.
-        counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
-        most_common = max(counts, key=counts.__getitem__, default=None)
+        donors_by_form = Counter(
+            form for form in forms.values() if isinstance(form, ChangesOfJoint)
+        )
+        most_common = max(donors_by_form, key=donors_by_form.__getitem__, default=None)
         return [peer for peer in donors if forms[peer] == most_common]
 
     async def _replace_fragment(

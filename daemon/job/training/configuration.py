@@ -105,8 +105,10 @@ class Configuration:
         sites = self._local.sites
         # A model for survival data (`has_events`) has one baseline hazard for each site of the
         # study.
-        named = job.model.site_intercepts or (job.study.sites if job.data.task.has_events else ())
-        return next((site for site in named if me in sites.members_of(site)), "")
+        model_sites = job.model.site_intercepts or (
+            job.study.sites if job.data.task.has_events else ()
+        )
+        return next((site for site in model_sites if me in sites.members_of(site)), "")
 
     # Before the learner loads the job.
 
@@ -238,13 +240,13 @@ class Configuration:
         """This peer's part of the data set, None if the data set is not partitioned."""
         if job.partition.kind == "none":
             return None
-        own = configured_part(self._config.own_part, job.partition)
+        owners_part = configured_part(self._config.own_part, job.partition)
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
         part = await claim_part(
-            local.overlay, job.partition, own, remembered, within_s=local.claim_spread_s
+            local.overlay, job.partition, owners_part, remembered, within_s=local.claim_spread_s
         )
-        if own is None:
+        if owners_part is None:
             self._local.remember({"part": str(part)})
         return part
 

@@ -208,7 +208,7 @@ class Defaults:
             open_settings,
             script=traits,
             earlier=self._last_trained(runs),
-            older_member=self._older_member(job, counts=lambda peer: True),
+            older_member=self._older_member(job, is_relevant=lambda peer: True),
         )
         # Scripts for the Flower framework get no plan.
         wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
@@ -248,9 +248,9 @@ class Defaults:
         saved_jobs = (saved.job for saved in _with_rounds(runs))
         return next((job for job in saved_jobs if job is not None and job.trains_script), None)
 
-    def _older_member(self, job: Job, *, counts: Callable[[str], bool]) -> str:
+    def _older_member(self, job: Job, *, is_relevant: Callable[[str], bool]) -> str:
         """Return the name of a member whose release cannot read `job` with scaffold, or ''. Only
-        members for which `counts(peer)` is true are considered.
+        members for which `is_relevant(peer)` is true are considered.
         """
         with_scaffold = replace(job, algorithm=replace(job.algorithm, name=SCAFFOLD))
         protocols = self._protocols()
@@ -258,7 +258,7 @@ class Defaults:
             version for version in set(protocols.values()) if unknown_to(version, with_scaffold)
         }
         for peer in sorted(protocols):
-            if protocols[peer] in too_old and counts(peer):
+            if protocols[peer] in too_old and is_relevant(peer):
                 return self._local.name_of(peer)
         return ""
 
@@ -314,7 +314,7 @@ class Defaults:
             has_learner = entry is None or entry.learner
             return has_learner and local.closed_group.admits(peer)
 
-        return self._older_member(posted.job, counts=would_train)
+        return self._older_member(posted.job, is_relevant=would_train)
 
     async def _give_way(
         self,

@@ -118,7 +118,7 @@ class FirstWeights:
             # SILENT_WAIT are false, so a reason of an all-or-nothing exchange replaces either.
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
-                wait_reason = self._why_not_given_out(donors) or wait_reason
+                wait_reason = self._why_not_joint_yet(donors) or wait_reason
             if wait_reason is None:
                 break
             is_starting = local.progress.state is State.STARTING
@@ -205,7 +205,7 @@ class FirstWeights:
         others = ready if waited_s > LOWEST_ID_S else live
         return SILENT_WAIT if any(peer < self._me for peer in others) else None
 
-    def _why_not_given_out(self, begun: Sequence[str]) -> str:
+    def _why_not_joint_yet(self, begun: Sequence[str]) -> str:
         """Say why this script's weights must not become the joint model yet; '' if they may.
 
         After a restore from a backup, these weights may have been trained on this peer's data,

@@ -340,9 +340,9 @@ class Loop:
                 self._stage.change(self._work.activity)
                 return
 
-    def _wait_for_others(self, ready: int) -> _Wait | None:
-        """Return why the next round waits for other members; None if it does not. `ready` is the
-        number of peers that count for `training.min_peers`.
+    def _wait_for_others(self, ready_count: int) -> _Wait | None:
+        """Return why the next round waits for other members; None if it does not. `ready_count` is
+        the number of peers that count for `training.min_peers`.
         """
         local = self._local
         present = local.trainers.count()
@@ -361,8 +361,8 @@ class Loop:
             return _Wait(wait_reason)
         # Even with too few peers, join a turn that partners have begun. They would otherwise
         # advance the joint model without this peer, which would then no longer hold it.
-        if ready < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
-            reason = f"{ready} of at least {self._job.peers_needed} peers are here"
+        if ready_count < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
+            reason = f"{ready_count} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
                 reason += f"; the model is on its way to {local.names_of(fetching)}"
             return _Wait(reason)
@@ -383,8 +383,8 @@ class Loop:
             self._stage.change(Activity(wait.state, wait.reason))
         local.progress.waits.wait_for(wait.peers, trio.current_time())
         # The user may start another script meanwhile. That wakes no task here, so poll.
-        look_at = trio.current_time() + ASK_S if self._job.trains_script else math.inf
-        with trio.move_on_at(min(wait.until, look_at)):
+        poll_at = trio.current_time() + ASK_S if self._job.trains_script else math.inf
+        with trio.move_on_at(min(wait.until, poll_at)):
             await local.changed()
         local.progress.waits.wait_for((), trio.current_time())
 
@@ -488,8 +488,8 @@ class Loop:
     def _record(self, result: RoundResult) -> None:
         """Show, report and store a result."""
         local = self._local
-        of_rounds = result.by_round()
-        self._last_result = of_rounds[-1]
+        round_results = result.by_round()
+        self._last_result = round_results[-1]
         add_round(local.progress, result)
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
@@ -501,11 +501,11 @@ class Loop:
             last = local.progress.results.last or {}
             held_out = local.progress.data.held_out or last.get("groups", 0)
             local.sharing.share(held_out, self._records_of_round(result))
-        for index, of_round in enumerate(of_rounds):
-            row = of_round.to_json()
-            local.events.add("train.round", {"round": of_round.round, **row})
-            ago_s = sum(later.round_s or 0.0 for later in of_rounds[index + 1 :])
-            local.rounds.add(self._run, of_round.round, row, ago_s=ago_s)
+        for index, round_result in enumerate(round_results):
+            row = round_result.to_json()
+            local.events.add("train.round", {"round": round_result.round, **row})
+            ago_s = sum(later.round_s or 0.0 for later in round_results[index + 1 :])
+            local.rounds.add(self._run, round_result.round, row, ago_s=ago_s)
 
     def _records_of_round(self, result: RoundResult) -> int:
         """How many different records a round trains on; 0 if a script does not say."""

@@ -103,7 +103,7 @@ class PeopleWait:
             code = progress.status.reason_code or reasons.FAILED
             self._own_fault = Status(State.FAILED, progress.reason, code, gives_way=True)
         elif progress.state is State.NO_SCRIPT and not self._starts_script:
-            self._own_fault = _giving_way(progress.reason, reasons.NO_SCRIPT)
+            self._own_fault = _status_without_place(progress.reason, reasons.NO_SCRIPT)
 
     def _why_waiting(self, job: Job) -> Status | None:
         """Return the status that says which action of people the job waits for, or None."""
@@ -117,21 +117,21 @@ class PeopleWait:
             command = "gossipctl train resume" if local.paused else "gossipctl job resume"
             resume = Remedy(f"to go on: {command}", page="")
             code = reasons.PAUSED if local.paused else reasons.TIME_SLICE
-            return _giving_way(Message(f"training is paused {local.pause}", resume), code)
+            return _status_without_place(Message(f"training is paused {local.pause}", resume), code)
         if self._has_unapproved_sites(job):
             approve = Remedy("run: gossipctl job approve", page="approve them")
             message = Message("sites have joined since your approval", approve)
-            return _giving_way(message, reasons.APPROVAL)
+            return _status_without_place(message, reasons.APPROVAL)
 
         # Then the causes at other members.
         held_up = self._held_up_members()
         if sites := self._awaited_sites(job, held_up):
-            return _giving_way(Message(f"the study waits for {in_words(sites)}"))
+            return _status_without_place(Message(f"the study waits for {in_words(sites)}"))
         has_rounds_left = local.progress.position.round < job.training.rounds
         if job.trains and has_rounds_left and self._finished_run != local.progress.run:
             able_count = 1 + len(local.trainers.live_others() - held_up)
             if able_count < job.peers_needed:
-                return _giving_way(
+                return _status_without_place(
                     Message(f"{able_count} of at least {job.peers_needed} peers are here")
                 )
         return None
@@ -178,7 +178,7 @@ class PeopleWait:
         return awaited
 
 
-def _giving_way(reason: Message, code: str = reasons.TIME_SLICE) -> Status:
+def _status_without_place(reason: Message, code: str = reasons.TIME_SLICE) -> Status:
     """Return the status of a job that gives up its place. The default `code` tells the other
     members that this peer will become ready without any person.
     """

@@ -75,12 +75,14 @@ class Templates:
         # run's name is its version and a digest of its job, so compute the name that such a version
         # would have. The audit log then shows if it existed, and the store if it trained.
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
-        unfitted = run_name(posted.version - 1, replace(posted.job, training=training).to_json())
+        unfitted_run = run_name(
+            posted.version - 1, replace(posted.job, training=training).to_json()
+        )
         store = self._local.store
         # If the log cannot be read, the script reports the length that it finds.
         with contextlib.suppress(OSError):
-            was_posted = await store.in_thread(audit.about_run, peer_dir, unfitted)
-            if was_posted and unfitted not in await store.in_thread(store.runs):
+            was_posted = await store.in_thread(audit.about_run, peer_dir, unfitted_run)
+            if was_posted and unfitted_run not in await store.in_thread(store.runs):
                 self._fitted_run = posted.run
 
     def current(self) -> Job:
