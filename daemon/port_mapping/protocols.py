@@ -76,13 +76,13 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
     protocols = {"PCP": _map_by_pcp, "NAT-PMP": _map_by_natpmp, "UPnP": _map_by_upnp}
     is_silent = False
     reason = "the router offers none of PCP, NAT-PMP and UPnP, or its owner has switched them off"
-    for name, ask in protocols.items():
+    for name, map_by_protocol in protocols.items():
         # NAT-PMP uses the same UDP port as PCP. If PCP got no answer, it would get none either.
         if is_silent and name == "NAT-PMP":
             continue
         if earlier is None or earlier.protocol == name:
             try:
-                return await ask(wanted)
+                return await map_by_protocol(wanted)
             # Either way, the next protocol is tried. Only a refusal is a reason to show.
             except (NotOffered, OSError) as error:
                 is_silent = isinstance(error, NoAnswer)
@@ -158,7 +158,7 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
     except ImportError:
         raise NotOffered("the package miniupnpc is not installed") from None
 
-    def ask() -> Mapping:
+    def map_in_thread() -> Mapping:
         if wanted.client is not None:
             try:
                 return _forward(wanted.client, wanted)
@@ -168,7 +168,7 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
         # Search for the router again, because it may listen elsewhere after a restart.
         return _forward(_find_upnp_router(miniupnpc.UPnP()), wanted)
 
-    return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+    return await trio.to_thread.run_sync(map_in_thread, abandon_on_cancel=True)
 
 
 def _forward(client: Any, wanted: Mapping) -> Mapping:
@@ -199,10 +199,10 @@ def _add_port(client: Any, wanted: Mapping) -> int:
     """
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
     lifetime_s = wanted.lifetime_s
-    here = (client.lanaddr, wanted.port, NAME, "")
+    destination = (client.lanaddr, wanted.port, NAME, "")
     while True:
         try:
-            client.addportmapping(ports[0], "TCP", *here, lifetime_s)
+            client.addportmapping(ports[0], "TCP", *destination, lifetime_s)
             return ports[0]
         except Exception as error:
             if str(error) == PERMANENT and lifetime_s:
