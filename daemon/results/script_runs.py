@@ -107,8 +107,8 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         settings = {key: run.settings[key] for key in differing}
         if experiment := run.settings["experiment.number"]:
             experiments.setdefault(experiment, len(experiments) + 1)
-        run_kind = json.dumps([name, config, settings], sort_keys=True)
-        repeats[run_kind] += 1
+        repeat_key = json.dumps([name, config, settings], sort_keys=True)
+        repeats[repeat_key] += 1
         compared = {"run": name, **{f"config.{key}": config[key] for key in config}, **settings}
         entry = _describe(job, run, is_current=posted.run in run.versions)
         entry["changes"] = [] if previous is None else _changes(previous, compared)
@@ -117,7 +117,7 @@ def describe_runs(job: LocalJob, posted: PostedJob) -> list[DescribedRun]:
         entry["settings"] = settings
         entry["local_steps"] = run.settings["training.local_steps"]
         entry["experiment"] = experiments.get(experiment)
-        entry["repeat"] = repeats[run_kind]
+        entry["repeat"] = repeats[repeat_key]
         described.append(entry)
         previous = compared
     return described

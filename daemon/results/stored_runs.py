@@ -101,7 +101,7 @@ class StoredRuns:
         _require_checkpoint(saved)
         # A sandboxed process cannot write to `target`, so `file` may be a temporary one.
         async with written_for(target, saved.folder, self._job_of(saved)) as file:
-            written = await self._ask(saved, export=str(file))
+            written = await self._evaluate_or_export(saved, export=str(file))
         return {"path": str(target), "size_bytes": written["size_bytes"]}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
@@ -113,7 +113,7 @@ class StoredRuns:
         checkpoints = checkpoint_dir(self._job.config.data_dir, run)
         question = ScriptFolder(str(file), str(checkpoints), str(folder))
         # No sandbox is needed, because no code of the job runs.
-        return await self._run(question, None)
+        return await self._ask_child(question, None)
 
     async def evaluate(self, saved: SavedRun) -> ModelEvaluation:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
@@ -132,7 +132,7 @@ class StoredRuns:
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
-        evaluation = await self._ask(saved)
+        evaluation = await self._evaluate_or_export(saved)
         # The tally has a digest of the data on which the run has trained.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
@@ -150,7 +150,7 @@ class StoredRuns:
         message = f"the job of run {saved.run} cannot be read by this version of gossipd"
         raise RpcError(Code.UNKNOWN_RUN, message)
 
-    async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
+    async def _evaluate_or_export(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
         """Evaluate a saved model in a child process or, if `export` is a path, write the model
         there.
         """
@@ -183,9 +183,9 @@ class StoredRuns:
             bases=str(config.bases_dir),
         )
         sandbox = reach_of(config, job, saved.folder)  # None if the process runs unconfined
-        return await self._run(question, sandbox)
+        return await self._ask_child(question, sandbox)
 
-    async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
+    async def _ask_child(self, question: Question[Answer], reach: Reach | None) -> Answer:
         """Answer a question in a child process. Another job may be training, so the process has a
         learner's low priority. Raises RpcError."""
         async with self._job.checkpoint_reader:
