@@ -61,18 +61,18 @@ class PrefixedStore:
         self.add_private_steps = store.add_private_steps
         self.private_steps = store.private_steps
 
-    def _named(self, key: str) -> str:
+    def _full_key(self, key: str) -> str:
         # Keys that begin with "record " contain the name of a run, and so are unique already.
         is_common = key in self._common or key.startswith("record ")
         return key if is_common else self._prefix + key
 
     def get(self, key: str, default: str = "") -> str:
         """See `Store.get`."""
-        return self._store.get(self._named(key), default)
+        return self._store.get(self._full_key(key), default)
 
     def put(self, values: dict[str, str], *, durable: bool = False) -> None:
         """See `Store.put`."""
-        prefixed_values = {self._named(key): value for key, value in values.items()}
+        prefixed_values = {self._full_key(key): value for key, value in values.items()}
         self._store.put(prefixed_values, durable=durable)
 
     def notices(self) -> list[str]:

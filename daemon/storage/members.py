@@ -139,8 +139,12 @@ class MemberKeeper:
         """Return the stored members whose certificates were not valid before, and are valid now
         because the clock was set."""
         now = time.time()
-        entries = self._not_valid_now.values()
-        valid = [entry.member for entry in entries if entry.begins_at <= now < entry.expires_at]
+        not_valid_before = self._not_valid_now.values()
+        valid = [
+            stored.member
+            for stored in not_valid_before
+            if stored.begins_at <= now < stored.expires_at
+        ]
         for member in valid:
             del self._not_valid_now[member.entry.peer_id]
         return [member for member in valid if self._has_valid_entry(member, signer)]
@@ -205,18 +209,18 @@ class MemberKeeper:
 
     async def _save_former(self, table: Membership) -> None:
         unix_offset_s = time.time() - trio.current_time()
-        former = {entry.member.entry.peer_id: entry for entry in table.former}
+        former = {absent.member.entry.peer_id: absent for absent in table.former}
         for peer in self._not_valid_now:  # these keep their rows in the SQL table `members`
             former.pop(peer, None)
         changed = [
-            (peer, {**_row(entry.member), "absent_since": entry.since + unix_offset_s})
-            for peer, entry in former.items()
-            if self._saved_former.get(peer) != entry.member
+            (peer, {**_row(absent.member), "absent_since": absent.since + unix_offset_s})
+            for peer, absent in former.items()
+            if self._saved_former.get(peer) != absent.member
         ]
         gone = self._saved_former.keys() - former.keys()
         if changed or gone:
             await self._store.in_thread(self._store.put_former_members, changed, gone)
-            self._saved_former = {peer: entry.member for peer, entry in former.items()}
+            self._saved_former = {peer: absent.member for peer, absent in former.items()}
 
 
 def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]]:

@@ -248,13 +248,13 @@ def _rowid(row: tuple[int, list[Value]]) -> int:
     return row[0]
 
 
-def _is_row_of(name: str, kinds: list[str], row: list[Value]) -> bool:
+def _is_row_of(name: str, column_types: list[str], row: list[Value]) -> bool:
     """Whether a row fits the columns of table `name`. Three tables have two text columns each, so
     their contents are checked too.
     """
-    if len(row) != len(kinds) or not _is_sound(row):
+    if len(row) != len(column_types) or not _is_sound(row):
         return False
-    if not all(isinstance(v, _CLASSES[kind]) for v, kind in zip(row, kinds, strict=True)):
+    if not all(isinstance(v, _CLASSES[kind]) for v, kind in zip(row, column_types, strict=True)):
         return False
     first = str(row[0])
     second = str(row[1])
@@ -355,26 +355,24 @@ def _record(payload: bytes) -> list[Value]:
     return row
 
 
-def _value(payload: bytes, at: int, kind: int) -> tuple[Value, int]:
-    """Parse the value at offset `at` by its serial type `kind`. Returns the value, and the offset
-    of the next value.
-    """
+def _value(payload: bytes, at: int, serial_type: int) -> tuple[Value, int]:
+    """Parse the value at offset `at`. Returns it, and the offset of the next value."""
     # From 12 on, an even type is a blob and an odd type is a text. The type includes the length.
-    if kind >= 12:
-        end = at + (kind - 12) // 2
+    if serial_type >= 12:
+        end = at + (serial_type - 12) // 2
         raw = payload[at:end]
-        return (_text(raw) if kind % 2 else raw), end
+        return (_text(raw) if serial_type % 2 else raw), end
     # Type 7 is a big-endian float of 8 bytes.
-    if kind == 7:
+    if serial_type == 7:
         return struct.unpack_from(">d", payload, at)[0], at + 8
     # Types 8 and 9 are the integers 0 and 1, which take no bytes.
-    if kind in (8, 9):
-        return kind - 8, at
+    if serial_type in (8, 9):
+        return serial_type - 8, at
     # Type 0 is NULL, and types 1 to 6 are integers of these sizes. The unused types 10 and 11 raise
     # IndexError.
-    size = (0, 1, 2, 3, 4, 6, 8)[kind]
+    size = (0, 1, 2, 3, 4, 6, 8)[serial_type]
     value = int.from_bytes(payload[at : at + size], signed=True)
-    return (value if kind else None), at + size
+    return (value if serial_type else None), at + size
 
 
 def _varint(data: bytes, at: int) -> tuple[int, int]:
