@@ -225,7 +225,7 @@ def _safetensors_buffers(arrays: Mapping[str, Any]) -> list[Any]:
 
 
 def _read_file(
-    response: BufferedIOBase, sent: Mapping[str, Any]
+    stream: BufferedIOBase, sent: Mapping[str, Any]
 ) -> tuple[dict[str, Any], dict[str, str]]:
     """Read a safetensors file into new arrays of the same kinds as those in `sent`. Returns the
     arrays and the file's metadata. Raises ControlError.
@@ -234,7 +234,7 @@ def _read_file(
     def fill(memory: Any) -> Any:
         """Read exactly as many bytes as `memory` holds into it, and return it."""
         prefer_large_pages(memoryview(memory))
-        if len(memory) and response.readinto(memory) < len(memory):
+        if len(memory) and stream.readinto(memory) < len(memory):
             raise closed("the mean is not complete")
         return memory
 

@@ -82,8 +82,8 @@ class DaemonLog:
             if entry := ENTRY.fullmatch(line):
                 if entry["level"] not in ("DEBUG", "INFO"):
                     warnings.append(LogWarning(entry["logger"], entry["message"]))
-            elif facts := _announcement_in(line):
-                self.announcements.append(facts)
+            elif announcement := _announcement_in(line):
+                self.announcements.append(announcement)
             else:
                 self._other_lines.append(line.removeprefix("gossipd: "))
         return warnings
@@ -104,8 +104,8 @@ class DaemonLog:
 def _announcement_in(line: str) -> dict[str, Any] | None:
     with contextlib.suppress(ValueError):
         match json.loads(line):
-            case {"pid": int(), "control": list()} as facts:
-                return dict(facts)
+            case {"pid": int(), "control": list()} as announcement:
+                return dict(announcement)
     return None
 
 
@@ -192,11 +192,11 @@ def _await_ready(
     while True:
         exit_code = process.poll()
         on_waiting(log.read())
-        for facts in log.announcements:
+        for announcement in log.announcements:
             # Check the process id, because another daemon may have started first in this directory.
             # A wrapper may run the daemon as its child, with another id.
-            if facts["pid"] == process.pid or is_wrapped:
-                return facts
+            if announcement["pid"] == process.pid or is_wrapped:
+                return announcement
         if exit_code is not None:
             ending = processes.exit_reason(exit_code)
             reason = log.failure or f"the daemon has not started ({ending}); see {log.path}"

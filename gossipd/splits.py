@@ -178,7 +178,7 @@ def _dirichlet_split(
 ) -> list[Tensor]:
     """Split each group of samples in proportions drawn from Dir(alpha); every part gets at least
     the minimum number of samples."""
-    sizes = [len(members) for members in groups]
+    sizes = [len(samples) for samples in groups]
     minimum = min(MINIMUM_SAMPLES, sum(sizes) // partition.parts)
     for _ in range(REDRAWS):
         counts = _draw_counts(rng, sizes, partition)
@@ -203,8 +203,8 @@ def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
     sum of a group's row are left out.
     """
     parts: list[list[Tensor]] = [[] for _ in range(counts.shape[1])]
-    for members, row in zip(groups, counts, strict=True):
-        pieces = torch.split(members[: int(row.sum())], row.tolist())
+    for samples, row in zip(groups, counts, strict=True):
+        pieces = torch.split(samples[: int(row.sum())], row.tolist())
         for part, piece in zip(parts, pieces, strict=True):
             part.append(piece)
     return [torch.cat(part) for part in parts]

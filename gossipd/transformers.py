@@ -65,7 +65,7 @@ class GossipCallback(TrainerCallback):
         # Whether `load_best_model_at_end` is switched off temporarily.
         self._holds_best_back = False
         # The original `args.max_steps` while that argument is raised; else None.
-        self._own_max_steps: int | None = None
+        self._original_max_steps: int | None = None
         self._can_exceed_own_steps = False  # whether the Trainer has sized its loop as endless
         # Whether the script gave the Trainer a scheduler. It is set only if `max_steps` is raised.
         self._has_own_scheduler = False
@@ -78,7 +78,7 @@ class GossipCallback(TrainerCallback):
         target = locate(data_dir=self._options.get("data_dir"))
         # Only the script's first process asks the daemon, and tells the other processes.
         if ranks.share(ranks.is_first and goes_by_clock(target)):
-            self._own_max_steps = args.max_steps
+            self._original_max_steps = args.max_steps
             self._has_own_scheduler = context.get("lr_scheduler") is not None
             args.max_steps = MAX_STEPS_BY_CLOCK
 
@@ -90,9 +90,9 @@ class GossipCallback(TrainerCallback):
         # original length for one that the script has made.
         self._can_exceed_own_steps = state.max_steps >= ENDLESS_STEPS
         scheduled_steps = state.max_steps
-        if self._own_max_steps is not None:
-            args.max_steps = self._own_max_steps
-            self._own_max_steps = None
+        if self._original_max_steps is not None:
+            args.max_steps = self._original_max_steps
+            self._original_max_steps = None
             _return_to_own_length(args, state, loader)
         if self._has_own_scheduler:
             scheduled_steps = state.max_steps
