@@ -76,13 +76,14 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
     protocols = {"PCP": _map_by_pcp, "NAT-PMP": _map_by_natpmp, "UPnP": _map_by_upnp}
     is_silent = False
     reason = "the router offers none of PCP, NAT-PMP and UPnP, or its owner has switched them off"
-    for name, ask in protocols.items():
+    for name, map_by_protocol in protocols.items():
         # NAT-PMP uses the same UDP port as PCP. If PCP got no answer, it would get none either.
         if is_silent and name == "NAT-PMP":
             continue
         if earlier is None or earlier.protocol == name:
             try:
-                return await ask(wanted)
+                return await map_by_protocol(wanted)
+            # Either way, the next protocol is tried. Only a refusal is a reason to show.
             except (NotOffered, OSError) as error:
                 is_silent = isinstance(error, NoAnswer)
                 log.debug("%s: %s", name, error)
@@ -157,7 +158,7 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
     except ImportError:
         raise NotOffered("the package miniupnpc is not installed") from None
 
-    def ask() -> Mapping:
+    def map_in_thread() -> Mapping:
         if wanted.client is not None:
             try:
                 return _forward(wanted.client, wanted)
@@ -167,7 +168,7 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
         # Search for the router again, because it may listen elsewhere after a restart.
         return _forward(_find_upnp_router(miniupnpc.UPnP()), wanted)
 
-    return await trio.to_thread.run_sync(ask, abandon_on_cancel=True)
+    return await trio.to_thread.run_sync(map_in_thread, abandon_on_cancel=True)
 
 
 def _forward(client: Any, wanted: Mapping) -> Mapping:
@@ -184,8 +185,7 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        # Add the mapping, or renew it if less than half of its lifetime is left. The index 4 is the
-        # remaining lease in seconds, where 0 means forever.
+        # `existing[4]` is the remaining lease in seconds, where 0 means for ever.
         if not is_ours or 0 < existing[4] < wanted.lifetime_s / 2:
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
@@ -195,14 +195,14 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
 
 def _add_port(client: Any, wanted: Mapping) -> int:
     """Add a UPnP mapping, and return its external port. Tries other ports if the wanted one is
-    taken. Raises what miniupnpc raises.
+    taken, and a permanent lease if the router offers no other. Raises what miniupnpc raises.
     """
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
     lifetime_s = wanted.lifetime_s
-    here = (client.lanaddr, wanted.port, NAME, "")
+    destination = (client.lanaddr, wanted.port, NAME, "")
     while True:
         try:
-            client.addportmapping(ports[0], "TCP", *here, lifetime_s)
+            client.addportmapping(ports[0], "TCP", *destination, lifetime_s)
             return ports[0]
         except Exception as error:
             if str(error) == PERMANENT and lifetime_s:

@@ -42,8 +42,7 @@ COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """The stored runs of one `LocalJob`. Each run has its own version of the job's settings, which
-    is a `Job`."""
+    """The stored runs of one `LocalJob`. A run's *job* is its own version of the settings."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job
@@ -102,7 +101,7 @@ class StoredRuns:
         _require_checkpoint(saved)
         # A sandboxed process cannot write to `target`, so `file` may be a temporary one.
         async with written_for(target, saved.folder, self._job_of(saved)) as file:
-            written = await self._ask(saved, export=str(file))
+            written = await self._evaluate_or_export(saved, export=str(file))
         return {"path": str(target), "size_bytes": written["size_bytes"]}
 
     async def as_folder(self, run: str, file: Path, folder: Path) -> list[str]:
@@ -114,7 +113,7 @@ class StoredRuns:
         checkpoints = checkpoint_dir(self._job.config.data_dir, run)
         question = ScriptFolder(str(file), str(checkpoints), str(folder))
         # No sandbox is needed, because no code of the job runs.
-        return await self._run(question, None)
+        return await self._ask_child(question, None)
 
     async def evaluate(self, saved: SavedRun) -> ModelEvaluation:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
@@ -133,9 +132,8 @@ class StoredRuns:
                 f"run {saved.run} brings code, which this peer's owner refuses; if you trust it,"
                 ' set learner.code = "ask"'
             )
-        evaluation = await self._ask(saved)
-        # Tell the caller whether the data are the same as during training. The tally has a digest
-        # of those.
+        evaluation = await self._evaluate_or_export(saved)
+        # The tally has a digest of the data on which the run has trained.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
@@ -152,7 +150,7 @@ class StoredRuns:
         message = f"the job of run {saved.run} cannot be read by this version of gossipd"
         raise RpcError(Code.UNKNOWN_RUN, message)
 
-    async def _ask(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
+    async def _evaluate_or_export(self, saved: SavedRun, export: str = "") -> dict[str, Any]:
         """Evaluate a saved model in a child process or, if `export` is a path, write the model
         there.
         """
@@ -170,8 +168,8 @@ class StoredRuns:
                 job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
-        # The preparation must have the same version as during training. If
-        # that version is unknown (0), the child process gets a text that asks the owner to name it.
+        # The preparation must have the same version as during training. If that version is unknown
+        # (0), the child process gets an error text that asks the owner to name it.
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
         question = SavedModel(
@@ -181,13 +179,13 @@ class StoredRuns:
             unknown_preparation="" if version else str(preparation.question(saved.run)),
             source=config.data.source,
             data_dir=str(config.datasets),
-            own=config.own_table(job.name),  # how to read this owner's table
+            own=config.own_table(job.name),
             bases=str(config.bases_dir),
         )
-        sandbox = reach_of(config, job, saved.folder)  # the files that it may use; None without one
-        return await self._run(question, sandbox)
+        sandbox = reach_of(config, job, saved.folder)  # None if the process runs unconfined
+        return await self._ask_child(question, sandbox)
 
-    async def _run(self, question: Question[Answer], reach: Reach | None) -> Answer:
+    async def _ask_child(self, question: Question[Answer], reach: Reach | None) -> Answer:
         """Answer a question in a child process. Another job may be training, so the process has a
         learner's low priority. Raises RpcError."""
         async with self._job.checkpoint_reader:
