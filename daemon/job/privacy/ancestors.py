@@ -16,9 +16,7 @@ from daemon.storage.job_store import JobStore
 
 
 def ancestors(store: JobStore, run: str) -> frozenset[str]:
-    """Return the runs that `run` continues at any member that trained it, and, transitively, the
-    runs that these continue.
-    """
+    """Return the runs that `run` continues at any member, directly or through other runs."""
     earlier_runs = set[str]()
     runs_to_visit = [run]
     while runs_to_visit:

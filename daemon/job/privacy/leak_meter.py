@@ -5,7 +5,7 @@ and stores the result.
 
 Rules kept here:
 - at most every tenth round is measured, and only so often that measuring takes at most 1 % of the
-  time. Half of the work is done while messages travel;
+  time;
 - the attack uses only models. With the algorithm scaffold, messages also contain mean gradients,
   and the result then says that the attack has ignored them;
 - the newest result stays in the store, also when the run has ended.
@@ -49,7 +49,7 @@ class LeakMeter(Meter):
         self._is_due = False
 
     def side_work(self, number: int, *, rests: bool) -> SideWork | None:
-        """Decide whether to measure round `number`."""
+        """If round `number` is to be measured, return the work to do while its messages travel."""
         since_last_s = trio.current_time() - self._measured_at
         self._is_due = (
             self._is_possible
@@ -73,10 +73,10 @@ class LeakMeter(Meter):
         attack, _ = await self._learner.call(Attack(is_mixed=True), Attacked)
         self._measured_at = trio.current_time()
         self._cost_s += self._measured_at - began
-        # `right` is the attack's AUC, or None if there was nothing to compare. `error` is its
-        # standard error. `members` and `others` count the training and held-out records tested.
-        if attack.right is None:
+        if attack.right is None:  # there was nothing to compare
             return
+        # `right` is the attack's AUC, and `error` its standard error. `members` and `others` count
+        # the training and held-out records that were tested.
         result = {
             "run": self._run,
             "round": number,

@@ -12,8 +12,7 @@ Rules kept here:
   moment the ledger has at least what was spent; a round that is repeated counts again. With
   `training.delay`, a round is counted during the previous round's exchange, because its first steps
   are taken then;
-- if a limit is reached, or the ledger cannot be written, the round rests, which reveals nothing
-  more about the records;
+- if a limit is reached, or the ledger cannot be written, the round rests, and so reveals nothing;
 - after a restore (`daemon.storage.stale_state`), private training waits until the owner states how
   much was spent since the backup;
 - jobs that train at the same time share the owner's limit. A new schedule cannot use the budget
@@ -75,13 +74,12 @@ class Ledger:
         self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False while a private job's script takes uncounted steps
         self._unwritten: set[str] = set()  # causes for UNCOUNTED that are not stored yet
-        # Counts the calls of `reschedule`, to detect one while a schedule is being made.
-        self._reschedules = 0
+        self._reschedules = 0  # counts the calls of `reschedule`
         self._next_mark_at = -math.inf  # see MARK_S
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
         self.is_declared = False
-        """Whether a script has taken uncounted steps, so that its ε is only declared."""
+        """Whether a script has taken uncounted steps, so that the job's ε is only its claim."""
         self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
 
     @property
@@ -95,16 +93,14 @@ class Ledger:
         self._reschedules = self._reschedules + 1
 
     def release(self) -> None:
-        """Give the budget that this run has reserved back to the other jobs, because the run has
-        stopped training.
-        """
+        """Give the reserved budget back to the other jobs, because this run has stopped."""
         self._local.reserved_steps.pop(self._run, None)
 
     async def note_uncounted(self, cause: str) -> None:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
-        # This peer no longer reports an ε for the model.
+        # This peer's statement no longer has an ε.
         self._local.contribution.on_noise_scheduled(None)
         await self._write_uncounted()
 
@@ -127,9 +123,7 @@ class Ledger:
             await self._write_uncounted()
 
     async def unsure(self) -> Message:
-        """Return a message if private training must wait until the owner declares the spent budget;
-        otherwise an empty message.
-        """
+        """Return UNSURE if private training must wait after a restore; else an empty message."""
         store = self._store
         if not self._job.privacy.active or not await store.in_thread(store.get, EPSILON_UNKNOWN):
             return NO_MESSAGE
@@ -143,7 +137,6 @@ class Ledger:
         """
         if not self._job.privacy.active:
             return False
-        # If `count_ahead` has written this round's steps already, do not write them twice.
         counted_round = self._counted_ahead
         self._counted_ahead = 0
         if counted_round == number:
@@ -169,8 +162,7 @@ class Ledger:
         empty message if it may.
         """
         store = self._store
-        # Step 1: make a schedule if there is none. The lock keeps two jobs from reserving the same
-        # unused budget.
+        # The lock keeps two jobs from reserving the same unused budget.
         while self._schedule is None:
             async with self._local.reserved_steps.lock:
                 reschedules = self._reschedules
@@ -185,7 +177,6 @@ class Ledger:
         self._is_counted = _has_counted_steps(schedule)
         if not self._is_counted:
             return NO_MESSAGE
-        # Step 2: check that the budget allows another round, and write the round's steps to disk.
         if not self._rounds_left:
             return schedule.reason or self._why_spent()
         taken = PrivateSteps(self._run, schedule.noise, schedule.rate, schedule.steps)
@@ -195,8 +186,8 @@ class Ledger:
             return Message(
                 f"the ledger of private training cannot be written, so nothing is trained: {error}"
             )
-        # Step 3: a restore from a snapshot would make the ledger forget these steps, so make sure
-        # that it is noticed (`daemon.snapshots`). Then reserve only the remaining rounds.
+        # A restored snapshot would lack these steps. So leave a mark at the other members, by which
+        # this peer would notice the restore (`daemon.snapshots`).
         if trio.current_time() >= self._next_mark_at:
             self._next_mark_at = trio.current_time() + MARK_S
             self._local.timeline.mark()
@@ -224,15 +215,13 @@ class Ledger:
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken
         )
         declared_by_run = await store.in_thread(declared, store)
-        # `declared_by_run` has the ε that the owner has stated as spent, apart from the counted
-        # steps. Subtract it from the owner's limit. The result must stay above 0, because 0 means
-        # no limit.
+        # Lower the owner's limit by the ε that the owner has declared as spent, apart from the
+        # counted steps. The result must stay above 0, because 0 means no limit.
         limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
         command = ScheduleNoise(
             number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
         )
         schedule, _ = await self._learner.call(command, NoiseScheduled)
-        # Note the ε that this peer reports to the other members for the run's model.
         self._local.contribution.on_noise_scheduled(
             await self._epsilon_of_model(schedule) if _has_counted_steps(schedule) else None
         )
@@ -240,9 +229,7 @@ class Ledger:
 
     async def _epsilon_of_model(self, schedule: NoiseScheduled) -> float | None:
         """Return an upper bound of the ε that the final model will have for this peer's records,
-        including the runs that it continues.
-
-        Returns None if something in these runs was not counted.
+        including the runs that it continues; None if something in them was not counted.
         """
         store = self._store
         runs = {self._run, *await store.in_thread(ancestors, store, self._run)}
@@ -261,8 +248,7 @@ class Ledger:
             steps.append((schedule.noise, schedule.rate, schedule.steps * schedule.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
         epsilon = counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)
-        # Round up to two decimals. Further digits would reveal something about the number of
-        # records.
+        # Further decimals would reveal something about the number of records.
         return math.ceil(100 * epsilon) / 100
 
     def _why_spent(self) -> Message:
