@@ -1,8 +1,11 @@
 """Keeps the learner alive from one run of an experiment to the next.
 
 A new process imports PyTorch, which takes longer than a small run. So a separate Trio task holds
-the process, and lends it to one run after the other. A script's first `attach` also makes a new
-run, with its own length, while the learner is still starting or waiting for that script.
+the process, and lends it to one run after the other.
+
+This also helps outside of experiments. The leader's first `attach` fits the template, and so
+submits a new run. The learner is then still starting, or waiting for its script in the command
+Configure.
 
 Rules kept here:
 - a learner is kept only if no command was interrupted, so that it is ready for the next command.
@@ -42,8 +45,8 @@ StartLearner = Callable[[Callable[[], str], Reach | None], AbstractAsyncContextM
 
 
 def may_share_learner(job: Job, following: Job, *, is_used: bool = True) -> bool:
-    """Whether the learner of `job` may be reused for the `following` job. It `is_used` once it has
-    been configured."""
+    """Whether the learner of `job` may be reused for the `following` job. `is_used` is true once
+    it has completed a Configure."""
     # `local_names` lists the code and files of this machine that a job uses.
     runs_code = job.local_names() or following.local_names()
     is_in_experiment = following.experiment.number > 0
@@ -94,8 +97,12 @@ class _HeldLearner:
     async def _configure(
         self, command: Configure, answer: type[R], between: Between | None
     ) -> tuple[R, Buffer]:
-        """Call in another task, because a cancelled call kills the process. If the caller is gone,
-        the learner is left at its next pause."""
+        """Send a Configure that a new run may cancel without killing the learner.
+
+        A cancelled call kills the process, so the call runs in another task. If the caller was
+        cancelled, that task gives up at the learner's next `Working` reply. The learner is then
+        ready for the next Configure.
+        """
         is_awaited = True
 
         def check_awaited() -> None:
@@ -182,7 +189,7 @@ class LearnerKeeper:
     async def _hold(
         self, job: Job, reach: Reach | None, task_status: trio.TaskStatus[_HeldLearner]
     ) -> None:
-        """Start a learner, and keep it alive until it is released."""
+        """The task that starts a learner, and holds it until it is released."""
         held = None
         try:
             async with (

@@ -4,8 +4,8 @@ A command or reply can have a large payload, such as a model, which travels thro
 `Loans` tracks the segments that the two processes have passed to each other.
 
 Rules kept here:
-- one command at a time, with exactly one reply. During long work the learner pauses between
-  batches, so that other tasks can send commands;
+- one command at a time, with exactly one reply. During long work, the learner replies `Working`
+  between batches and waits for `GoOn`. In this break, other tasks can send commands;
 - a learner that dies during a command raises LearnerDied; the caller never hangs;
 - leaving `open_learner` ends the process at any point, because checkpoints are atomic.
 """
@@ -80,8 +80,8 @@ class Learner(Protocol):
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
-        """Send a command and wait for its reply of type `answer`. `between` is called at every
-        pause of long work; the work continues when it returns.
+        """Send a command and wait for its reply of type `answer`. `between` is called in every
+        break of long work; the work continues when it returns.
 
         Raises LearnerDied, or LearnerFailed with the learner's message.
         """
@@ -135,7 +135,7 @@ class LearnerProcess:
         return await self._exit_reason()
 
     async def _ask(self, command: Command, payload: Sequence[Payload] = ()) -> tuple[Reply, Buffer]:
-        """Send one command and read its reply. Waiting tasks are served in order."""
+        """Send one command and read its reply. Tasks take turns, in the order of their calls."""
         await trio.lowlevel.checkpoint_if_cancelled()
         try:
             # Take the lock without yielding; other tasks can run while the reply is awaited.
@@ -153,8 +153,7 @@ class LearnerProcess:
             self._lock.release()
 
     async def _exchange(self, command: Command, payload: Sequence[Payload]) -> tuple[Reply, Buffer]:
-        """Write one command and read its reply. A payload that has to be copied is packed in a
-        thread."""
+        """The I/O of `_ask`, for which the caller holds the lock."""
         parts = as_parts(payload)
         loans = self._loans
         if loans.has_to_copy(parts):
@@ -184,8 +183,8 @@ class LearnerProcess:
     async def _receive(self) -> tuple[Reply, Buffer]:
         """Read one reply and its payload.
 
-        No data follow a reply, so a single read cannot go beyond it, and is enough for a small
-        reply.
+        No data follow a reply, so no read can go beyond it. A small reply needs only the first
+        read.
         """
         await trio.lowlevel.wait_readable(self._socket)
         first_bytes, descriptors = channels.receive(self._socket, READ_BYTES, 1)
@@ -265,7 +264,6 @@ async def _start(log_file: Path, reach: Reach | None) -> tuple[socket.socket, tr
 
 
 async def _spawn(channel: socket.socket, log: IO[bytes], reach: Reach | None) -> trio.Process:
-    """Start the learner's process, and hand it its end of the channel."""
     command, options = processes.popen_arguments(
         [*program("learner.worker", reach), "--fd", str(channel.fileno())],
         processes.Kind.APART,  # Ctrl-C reaches only the daemon, which then ends its learner
@@ -277,8 +275,8 @@ async def _spawn(channel: socket.socket, log: IO[bytes], reach: Reach | None) ->
     process = await trio.lowlevel.open_process(command, **options)
     processes.end_with_this_process(process.pid)
     if process.stdin is not None:
-        # Where the channel is passed through stdin, the learner exits without that input. If it has
-        # ended, the first command reports why.
+        # On Windows, the channel is passed through stdin. A broken pipe means that the learner
+        # has ended already, and the first command will report why.
         with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
             # The pipe's buffer takes the whole input, so this does not block.
             async with process.stdin:

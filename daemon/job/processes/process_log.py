@@ -12,8 +12,6 @@ from pathlib import Path
 
 import trio
 
-# The maximum size of a log, and of the file `….log.1` that keeps its older part. It is checked
-# every CHECK_S.
 MAX_LOG_BYTES = 8 << 20
 CHECK_S = 1.0
 
@@ -44,9 +42,7 @@ def shorten(log_file: Path) -> None:
 
 
 def last_line(log_file: Path) -> str:
-    """Return the last non-empty line of a log, shortened to 300 characters; '' if there is no such
-    line.
-    """
+    """Return the first 300 characters of a log's last non-empty line, or ''."""
     with contextlib.suppress(OSError), log_file.open("rb") as log:
         log.seek(max(0, log.seek(0, os.SEEK_END) - 4096))
         lines = log.read().decode(errors="replace").splitlines()

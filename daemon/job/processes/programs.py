@@ -34,7 +34,7 @@ async def ask(
 
     - `reach`: the files that the child may use; None for no sandbox.
     - `nice`: how far to lower the child's priority.
-    - `variables`: further environment variables for the child.
+    - `variables`: further environment variables.
 
     If this call is cancelled, the child is ended. Raises ProgramFailed, OSError.
     """

@@ -20,11 +20,10 @@ from learner.sandbox.confinement import Reach
 
 
 def reach_of(config: Config, job: Job, folder: Path) -> Reach | None:
-    """Return the sandbox limits for a job's code; None for a job without code, which needs no
-    sandbox.
+    """Return what a job's code may read and write; None without code, which needs no sandbox.
 
-    The code may read this peer's data. It may write to the run's `folder` of checkpoints, and to
-    the folder of its features. Both folders are created here.
+    The writable folders are created here: the run's `folder` of checkpoints, and the folder of its
+    features.
     """
     if not job.brings_code:
         return None

@@ -4,8 +4,7 @@ If the setting `learner.script` names a command, this module runs that command w
 waits for a script.
 
 Rules kept here:
-- a script that crashes after its first turn (after the network has accepted its model) is started
-  again, after a growing delay;
+- a script that crashes after its first turn has begun is started again, after a growing delay;
 - a script that ends with exit code 0, or before its first turn, is not restarted: it has finished,
   or it has a mistake that its owner must correct. It starts again with `gossipctl train start`, or
   with the next job, such as the first run with other hyperparameters;
@@ -58,8 +57,8 @@ class ScriptProcess:
         # `_problem` says why the script is not restarted, and `_crash` why it is being restarted.
         self._problem = NO_MESSAGE
         self._crash = NO_MESSAGE
-        # Counts the calls of `retry`, which comes whenever training restarts, as for a new job. If
-        # the number changes while a script runs, that script was started for an earlier attempt.
+        # An *attempt* begins with each call of `retry`: whenever training restarts, as for a new
+        # job. A script can outlive the attempt for which it was started.
         self._attempt = 0
         self._scope = trio.CancelScope()  # cancelling this scope ends the running process
         self._ended = trio.Event()  # set while no script runs
@@ -101,19 +100,17 @@ class ScriptProcess:
             attempt_at_start = self._attempt
             code, attempt_at_last_turn = await self._run_once()
             had_turn = attempt_at_last_turn is not None
-            # A script can outlive a change of the job. It has crashed only if it had a turn in the
+            # A script of an earlier attempt counts as crashed only if it has also trained in the
             # current attempt.
             has_crashed = code != 0 and attempt_at_last_turn == self._attempt
             if attempt_at_start != self._attempt and not has_crashed:
                 continue  # the script ran for an earlier job, or its owner ended it
-            # The script has finished, or has a mistake. `_problem` keeps it from starting again.
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
                     "script.ended", {"exit_code": code, "reason": str(self._problem)}
                 )
                 continue
-            # The script has crashed: start it again after a delay.
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
             self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
@@ -128,7 +125,7 @@ class ScriptProcess:
         return is_missing and not self._problem and self._may_run()
 
     async def end(self, *, save_s: float = SAVE_S) -> None:
-        """End the script, after it had time to save."""
+        """Give the script `save_s` to end by itself, and then end it."""
         with trio.move_on_after(save_s):
             await self._ended.wait()
         self._scope.cancel()
@@ -146,19 +143,14 @@ class ScriptProcess:
         )
 
     async def _run_once(self) -> tuple[int, int | None]:
-        """Run the script to its end.
-
-        Returns its exit code, and the value of `_attempt` at its last turn. That value is None if
-        the script had no turn.
-        """
+        """Run the script. Returns its exit code, and the attempt of its last turn or None."""
         code = 0
         attempt_at_last_turn: int | None = None
 
         async def watch() -> None:
             nonlocal attempt_at_last_turn
             while True:
-                # Once the network has accepted the script's model, the script has its turns.
-                if self._local.progress.state.has_joined:
+                if self._local.progress.state.has_joined:  # the network has accepted its model
                     attempt_at_last_turn = self._attempt
                 await self._local.news()
 
@@ -230,7 +222,6 @@ class ScriptProcess:
 
 
 async def _end(process: trio.Process, tree: ProcessTree) -> None:
-    """End all processes of the script."""
     with trio.CancelScope(shield=True):
         for end in (tree.terminate, tree.kill):
             end()
