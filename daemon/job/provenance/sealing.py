@@ -77,8 +77,7 @@ class NotVerified(Exception):
 class Enclosed(msgspec.Struct, frozen=True):
     """The value of the metadata key `gossipd.record`.
 
-    `chain` is the exporter's certificate chain. `signed` has the sites' statements. `model_sha256`
-    is the hash of the run's final model.
+    `chain` is the exporter's. The last three fields are those of the `Provenance`.
     """
 
     format: int
@@ -98,8 +97,7 @@ class Verified:
     - `network`: the network's id.
     - `exporter`: the member that signed the file.
 
-    In a network without certificates, `network` is '' and `exporter` is None: anybody could have
-    written the file.
+    In a network without certificates, `network` is '' and `exporter` is None.
     """
 
     model_sha256: str
@@ -111,7 +109,7 @@ class Verified:
 def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
     """Put a provenance into an exported file and sign it, atomically. Returns the file's size in
     bytes. Raises OSError, and ValueError for a file that is not safetensors."""
-    # `word` returns this peer's chain and a signature. Sign no fields, only to get the chain.
+    # `word` returns this peer's chain and a signature. Only the chain is needed here.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
         FORMAT, signer.authority, chain, provenance.run, provenance.model_sha256, provenance.signed
@@ -145,8 +143,6 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
 def verify(path: Path) -> Verified:
     """Check an exported file. Raises NotVerified, OSError."""
     with path.open("rb") as file:
-        # Step 1: the seal must be in its place, and begin with the file's hash. The signature
-        # follows.
         beginning = file.read(SEAL_AT + SEAL_BYTES)
         if beginning[PREFIX_BYTES:SEAL_AT] != BEFORE_SEAL:
             raise NotVerified(NO_PROVENANCE)
@@ -155,8 +151,7 @@ def verify(path: Path) -> Verified:
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:
-            # Step 2: read the provenance, and check the signatures of the sites and of the
-            # exporter.
+            # The hash is right. But anybody can compute one, so check the signatures too.
             file.seek(0)
             header = _header(file)
             text = header.pop(METADATA)[PROVENANCE]

@@ -46,10 +46,9 @@ ShortText = Annotated[str, msgspec.Meta(max_length=128)]
 
 
 class Contributor(msgspec.Struct, frozen=True, kw_only=True):
-    """One site's contribution to a model.
+    """One site's contribution to a model, also called its *part*.
 
-    - `name`: the site's name.
-    - `peer`: the id of its member.
+    - `peer`: the id of the site's member.
     - `is_certified`: true if `name` comes from the member's certificate.
     - `records`: the number of records that it trained on; None if it does not tell.
     - `is_exact`: false if `records` is rounded to a power of two.
@@ -91,16 +90,14 @@ class Contributor(msgspec.Struct, frozen=True, kw_only=True):
 class Statement(msgspec.Struct, frozen=True, kw_only=True):
     """What a member says of its part in a run; later releases may add fields.
 
-    - `name`: the member's name.
-    - `gossipd`: its release of gossipd.
+    - `gossipd`: the member's release.
     - `job_sha256`: the hash of the job's text.
     - `model_sha256`: the hash of the member's final model; '' before the run's end.
     - `is_shared`: whether another member has received a model with this member's steps or inherited
       parts.
     - `records`, `held_out`: its numbers of training and held-out records; None if it does not tell.
-    - `is_exact`: false if `records` is rounded to a power of two.
+    - `is_exact`, `rounds`: as in `Contributor`.
     - `data_digest`: an HMAC of its data. The key stays with the member.
-    - `rounds`: the number of rounds in which it took steps.
     - `seconds`: the total duration of its rounds.
     - `began_at`, `ended_at`: the Unix times between which it trained.
     - `epsilon`, `delta`: a bound on the privacy loss of its data, in this run and the runs that it
@@ -180,9 +177,9 @@ class Signed(msgspec.Struct, frozen=True):
 def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]:
     """Return the short ids of the members that contributed to the final model with this hash.
 
-    The lists of the members that ended with this model are used. If no member ended with it, it is
-    an average of the others' final models, so all final statements are used. The result is empty
-    until a member has ended.
+    Each final statement lists the contributors to its author's model (`members`). Use the lists of
+    those that ended with this model. If none did, the model is an average of their final models, so
+    use all lists. The result is empty until a member has ended.
     """
     ended = [statement for statement in statements if statement.is_final]
     with_same_model = [statement for statement in ended if statement.model_sha256 == model_sha256]
@@ -203,9 +200,7 @@ class Provenance:
 
     @property
     def sites(self) -> list[Contributor]:
-        """The parts of the sites that took steps in this run itself, sorted by name. Inherited
-        parts are not included.
-        """
+        """The parts of the sites that took steps in this run itself, sorted by name."""
         # A site has several statements if its member was replaced. `added` needs them in the order
         # of time, and a member that has reached the run's end is the last.
         oldest_first = sorted(
@@ -225,9 +220,7 @@ class Provenance:
 
     @property
     def gaps(self) -> list[str]:
-        """The reasons why sites may be missing: keys of GAPS, or keys that a later release has
-        added.
-        """
+        """The gaps of all statements: keys of GAPS, or those of a later release."""
         return sorted({gap for signed in self.signed for gap in signed.read().gaps})
 
     @property
@@ -237,9 +230,7 @@ class Provenance:
 
     @property
     def epsilon(self) -> float | None:
-        """The highest ε of any site in the model; None if any site's ε is unknown, or there is a
-        gap.
-        """
+        """The highest ε of any site in the model; None if one is unknown, or there is a gap."""
         known = [part.epsilon for part in self.parts if part.epsilon is not None]
         return max(known) if known and len(known) == len(self.parts) and not self.gaps else None
 
@@ -330,9 +321,8 @@ def _by_name(parts: Iterable[Contributor]) -> list[Contributor]:
 
 
 def unrecorded(gaps: Sequence[str]) -> bool:
-    """Whether members may have trained the model that a provenance with these gaps does not name.
+    """Whether a provenance with these gaps may omit members that have trained the model.
 
-    IMPORTED does not count, because it refers to a model from a file, and not to a member that
-    trained.
+    IMPORTED does not count, because it refers to a file, and not to a member.
     """
     return bool({*gaps} - {IMPORTED})
