@@ -1,7 +1,7 @@
 """Decides when a run saves a checkpoint.
 
-It saves every `checkpoint_every` rounds, and during long rounds once a minute. Costly saves are
-further apart, unless the job has changed that setting.
+It saves every `checkpoint_every` rounds, and at least once a minute, also within a round. Costly
+saves are further apart. But a job that sets `checkpoint_every` gets those saves at any cost.
 
 If the disk is full, the checkpoint is skipped and training continues. A script does not wait for
 its checkpoints: they are written while it takes the steps of the next round.
@@ -19,7 +19,7 @@ from learner.job.settings import Job, Training
 from learner.metadata.model_figures import Figures
 from learner.protocol.messages import CheckpointSaved, SaveCheckpoint
 
-MAX_LOST_S = 60.0  # of training, in a crash, unless saves are costly
+MAX_LOST_S = 60.0  # the most training that a crash loses, unless saves are costly
 # After a save that takes longer than CHEAP_S, the next one waits for SAVE_FACTOR times its
 # duration. So saving takes at most 5 % of the time, as far as MAX_INTERVAL_S allows.
 CHEAP_S = 0.1
@@ -34,6 +34,7 @@ class Checkpoints:
         self._local = local
         self._learner = learner
         self._job = job
+        # The latest time for the next save, and the earliest that the last one's cost allows.
         self._due_at = trio.current_time() + MAX_LOST_S
         self._affordable_at = trio.current_time()
         # True if a save waits until the script has begun its next round.
@@ -51,7 +52,7 @@ class Checkpoints:
         """Whether to save a checkpoint now.
 
         `completed` is the number of completed rounds, or None in the middle of a round. `span` is
-        how many rounds were completed together since the last call at a round's end.
+        that of the turn that has just ended.
         """
         now = trio.current_time()
         every = self._job.training.checkpoint_every
@@ -63,8 +64,8 @@ class Checkpoints:
     async def end_round(self, completed: int | None, *, span: int = 1) -> None:
         """Save a checkpoint if that is due. The arguments are as in `is_due`.
 
-        For a script, the save is postponed into the next round. The script waits for the save only
-        if that round was too short for it.
+        A script's save is postponed to a break in the next round (`work`). If that round has no
+        break, it is done at the round's end.
         """
         if self.is_due(completed, span=span):
             if self._job.trains_script and not self._is_postponed:
@@ -74,7 +75,7 @@ class Checkpoints:
 
     async def save(self, *, evaluates: bool = False) -> None:
         """Save the learner's state, with the model's metrics if they are known. If `evaluates` is
-        true, missing metrics are computed. A failure is reported, and training continues.
+        true, missing metrics are computed. A failure is only reported.
 
         Before the first round, a training script's model is not saved: the owner may still replace
         the script by another script.

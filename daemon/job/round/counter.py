@@ -94,16 +94,14 @@ class RoundCounter:
         return view.peers_to_follow(own_state, lead=self._exchange.lead, rounds=self._rounds)
 
     def counts(self, partners: Sequence[str]) -> bool:
-        """Whether the current round counts. If there are peers to follow, this peer jumps to their
-        round instead."""
+        """Whether the current round counts, with these partners."""
         own_state = self._local.train_state()
         view = self._local.view
-        # A round counts if it has partners, or if this peer has never trained with others.
+        # A peer that has never trained with others does not wait for them.
         if partners or not self._position.had_partners:
             return True
-        # Without partners, the round still counts in two cases, in which this peer is not cut off:
-        # it skips a neighbour that makes no progress (STALLED), or a neighbour has completed this
-        # round already. But if a neighbour is so far ahead that this peer has to jump, it does not.
+        # A peer without partners is not cut off if it skips a stalled neighbour, or if a neighbour
+        # has completed this round already. Its round then counts, unless it has to jump anyway.
         skips_partner = any(
             state.run == own_state.run and state.state == STALLED and own_state.fits(state)
             for state in view.states().values()
@@ -130,7 +128,7 @@ class RoundCounter:
         self._position.round = number
 
     def follow(self, followed: str, *, at_least: int = 0) -> int:
-        """Jump to the round of a neighbour, or to round `at_least` if that is later. Returns it."""
+        """Jump to a neighbour's round, or to `at_least` if that is later. Returns the new round."""
         view = self._local.view
         self.jump_to(max(at_least, view.round_of(followed)))
         # This peer is on that neighbour's side of a network split now, so it takes over that side's
@@ -142,9 +140,7 @@ class RoundCounter:
         return self._position.round
 
     def on_model_replaced(self, *, earlier: int) -> None:
-        """Record that the learner has another model, which earlier runs trained for `earlier`
-        rounds.
-        """
+        """Record that the learner has another model, with `earlier` rounds from earlier runs."""
         self._position.earlier = earlier
 
     def update_group_size(self, partners: Sequence[str], round_s: float) -> None:

@@ -14,11 +14,9 @@ from learner.job.algorithms import SCAFFOLD
 from learner.job.settings import Job
 from learner.job.sizes import are_announced, weighs_records
 
-# How long the first round waits for missing sizes. NOTICE_SPREAD_S is the time that a notice needs
-# to pass through the network. NEEDED_S applies while fewer members than `training.min_peers` have
-# announced a size, because they may still be reading their data. A member that is later counts from
-# the round after its notice.
-NOTICE_SPREAD_S = 3.0
+# How long the first round waits for missing sizes. A later size counts from the next round on.
+NOTICE_SPREAD_S = 3.0  # the time that a notice needs to pass through the network
+# The wait while fewer than `training.min_peers` sizes are known: members may still read their data.
 NEEDED_S = 30.0
 UNCOUNTED = "samples"  # the kind of the warning NO_SAMPLES
 NO_SAMPLES = (
@@ -28,30 +26,28 @@ NO_SAMPLES = (
 
 
 class KnownSizes:
-    """Lets all peers begin a run with the same sizes."""
+    """The wait of one run."""
 
     def __init__(self, local: LocalPeer, job: Job) -> None:
         self._local = local
         self._job = job
-        # True until the first round has waited, and only if the job's members share their sizes.
-        self._must_wait = are_announced(job)
+        self._must_wait = are_announced(job)  # false once the first round has waited
 
     async def before_round(self, work: Work) -> None:
         """Before the first round, wait for the sizes of the members that are about to train.
 
-        In every round, warn the owner if the job needs a size, and this peer's script has not given
-        its size.
+        In any round, warn the owner if this peer's script does not give the size that the job
+        needs.
         """
         local = self._local
         job = self._job
-        # A script that gives no size counts as having at most one record.
+        # If a script gives no size, `samples` is at most 1.
         if weighs_records(job) and job.trains_script and local.progress.data.samples <= 1:
             has_median = job.algorithm.name == SCAFFOLD  # see `learner.job.sizes.counted`
             weight_in_words = "the median of the peers that do" if has_median else "one"
             await work.warn(UNCOUNTED, NO_SAMPLES.format(weight_in_words))
         began = trio.current_time()
         while self._must_wait and self._lacks_sizes():
-            # `sizes.claims` has the announced sizes, by peer id.
             has_too_few_sizes = len(local.sizes.claims) < job.training.min_peers
             patience_s = NEEDED_S if has_too_few_sizes else NOTICE_SPREAD_S
             with trio.move_on_at(began + patience_s) as waiting:

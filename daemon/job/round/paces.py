@@ -7,7 +7,6 @@ Rules kept here:
 - blocked and revoked members do not count, nor does a notice with an invalid pace;
 - partners hear a new pace before they get the model of that round. Members further away may hear it
   a round later, and use the earlier pace until then;
-- the steps of a script's first round, or of a round that was cut short, are not announced;
 - a job with fixed steps announces nothing.
 """
 
@@ -48,11 +47,10 @@ class Paces:
         return effective_steps(paces, momentum=job.restarted_momentum, is_robust=job.robust.active)
 
     def announce(self, number: int, steps: int) -> None:
-        """Record that this peer took `steps` in round `number`, and publish its pace if that is
-        due."""
+        """Record this peer's `steps` in round `number`, and publish its pace if that is due."""
         if self._own is None or not steps:
             return
-        # `add` returns False for a script's first round, and for a round that was cut short.
+        # Skip a script's first round, and a round that was cut short.
         if self._job.trains_script and not self._script_turns.add(steps):
             return
         if pace := self._own.after(number, steps):

@@ -62,9 +62,7 @@ class Rounds:
         meters: Sequence[Meter],
         lies: bool,
     ) -> None:
-        """`ledger` tracks the privacy budget, and so decides which rounds rest. `lies` is true if
-        this peer sends forged models, for tests of robustness.
-        """
+        """`lies` is true if this peer sends forged models, for tests of robustness."""
         local = setup.local
         job = setup.job
         configured = setup.configured
@@ -74,15 +72,15 @@ class Rounds:
         self._exchange = exchange
         self._work = work
         self._counter = counter
-        # The same exchange again if it runs exchanges in the background, over several rounds.
+        # `exchange` again, if it can go on in the background over several rounds.
         self._spanning = exchange if isinstance(exchange, SpansRounds) else None
         self._ledger = ledger
-        self._paces = paces  # how many steps each member takes in rounds by the clock
+        self._paces = paces
         self._lies = lies
         self._lie_to: tuple[str, ...] = ()  # the neighbours that get a forged model in this round
         self._meters = meters
         self._evaluator = Evaluator(local, setup.learner, job, configured)
-        self._sizes = KnownSizes(local, job)  # the members' numbers of training records
+        self._sizes = KnownSizes(local, job)
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
         self._bytes_before_discarded: tuple[int, int] | None = None
@@ -91,8 +89,8 @@ class Rounds:
     async def run(
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False
     ) -> RoundResult | None:
-        """Run round `number`, and return its result; None if it was discarded. A plan may add the
-        next rounds to it; the result then has the number of the last of these rounds.
+        """Run the turn that begins with round `number`. Returns its result, which has the number of
+        its last round; None if it was discarded.
 
         An exchange that can wait without a limit gives up when `is_run_over()` is true. Raises
         LearnerFailed or LearnerDied.
@@ -160,14 +158,11 @@ class Rounds:
             rests=rests,
             records=local.sizes.total,
             sites=len(local.sizes.counted),
-            # With `training.round_s`, members take unequal steps, and scale their updates to this
-            # number.
             effective_steps=self._paces.effective_steps(number),
             turn=turn,
         )
         done, vectors = await self._work.train(command)
         self._paces.announce(number, done.steps)
-        # A peer is spent if its script has ended, or its privacy budget is used up.
         if self._exchange.is_all_or_nothing:
             self._announce_spent(not done.steps and (done.ended or self._ledger.is_spent))
         if done.steps:
@@ -202,17 +197,14 @@ class Rounds:
             local.touch()
 
     async def _average(self, trained: Trained, *, rests: bool) -> Averaged:
-        """Run the exchange. Meanwhile measure the unmixed model, and take the first steps of the
-        next round if the job has a delay."""
+        """Run the exchange, and beside it the side work on the unmixed model."""
         offered = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
         side_work = [work for work in offered if work is not None]
         runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
-        # Two tasks run side by side: `exchange`, which calls `mix` when the partners' messages are
-        # here, and `measure`. Mixing changes the model, so `mix` first waits until `measure` is
-        # done. If the owner pauses during the next round's steps, the neighbours are told only
-        # after `have_messages_arrived` (`Work.run_ahead`).
+        # The exchange calls `mix` when the partners' messages are here. Mixing changes the model,
+        # so `mix` first waits for this event.
         is_measured = trio.Event()
-        have_messages_arrived = trio.Event()
+        have_messages_arrived = trio.Event()  # for `Work.run_ahead`
         has_side_work = side_work or runs_ahead or self._evaluator.is_due
         # An error in the next round's steps. `mix` raises it.
         error_ahead: LearnerFailed | LearnerDied | None = None
@@ -242,7 +234,7 @@ class Rounds:
 
         async def exchange() -> Averaged:
             averaged = await self._exchange.average(trained, mix)
-            # At once, so that no message from a neighbour meets a half-finished round.
+            # No await in between, so that no neighbour's message meets a half-finished round.
             self._counter.end_round(trained.round, counts=averaged.counts)
             return averaged
 
@@ -299,11 +291,7 @@ class Rounds:
         started: float,
         bytes_before: tuple[int, int],
     ) -> RoundResult:
-        """Collect the metrics of a round's training, exchange, mixing and evaluations.
-
-        `started` is the time at which the round began. `bytes_before` has the counters of sent and
-        received bytes at that time.
-        """
+        """Collect the metrics of a round's training, exchange, mixing and evaluations."""
         local = self._local
         job = self._job
         gathered = averaged.gathered
@@ -357,11 +345,9 @@ def final_weights(job: Job, gathered: Gathered, mixed: Mixed) -> tuple[float, Ma
     A robust rule, or an algorithm that weights by age or by loss, may have changed the
     weights in `gathered`.
     """
-    # Keep the row's weights if the learner reports none, for a secure sum (`summed`), and for an
-    # algorithm that `pushes` (push-sum).
+    # A secure sum (`summed`) and push-sum (`pushes`) always keep the row's weights.
     if mixed.weights is None or gathered.summed or job.traits.pushes:
         return gathered.row.own_weight, gathered.row.weights
-    # The weights add up to 1, so this peer's own weight is the remainder.
     return max(0.0, 1.0 - sum(mixed.weights.values())), mixed.weights
 
 
@@ -371,7 +357,7 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
 
     Returns how many messages the rule rejected; None if no rule rejects whole messages.
     """
-    for peer in mixed.rejected:
+    for peer in mixed.rejected:  # these are the refused ones, and not those of the robust rule
         trust.refuse(peer, NOT_FINITE, f"in round {mixed.round}")
     if not robust.active:
         return None

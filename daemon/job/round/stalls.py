@@ -1,6 +1,6 @@
 """Notices that this peer's training has stalled, and tells the others when to go on without it.
 
-Theory of operation. A daemon stays responsive while its learner or its script hangs, so each peer
+A daemon stays responsive while its learner or its script hangs, so each peer
 detects its own stall, and announces it to all members. Progress is a training step, or the end of a
 command, and a *gap* is the time between two signs of progress. A stall has two stages:
 1. *noticed*: there was no progress for several times the usual gap. All owners see a warning, but
@@ -58,13 +58,11 @@ CHECK_S = 1.0
 class _Call:
     """A command that the learner has not answered yet. Times are Trio's."""
 
-    # The gap from which this command counts as stalled.
-    limit_s: float
-    # When it last made progress.
+    limit_s: float  # the gap from which this command counts as stalled
     progressed_at: float
     done: int = 0  # the number of steps that it has completed
     longest_gap_s: float = 0.0
-    # Set while the daemon holds the learner between two batches; that time does not count.
+    # Set while the daemon holds the learner between two batches, as in a pause. That is no gap.
     interrupted_at: float | None = None
 
     def gap_s(self) -> float:
@@ -114,8 +112,6 @@ class WatchedLearner:
             if working.done != call.done or waits_on_purpose:
                 call.done = working.done
                 self._on_progress(call)
-            # The caller's callback may hold the learner, for example during a pause. Take that time
-            # out of the gap.
             if between is not None:
                 call.interrupted_at = trio.current_time()
                 await between(working)
@@ -146,9 +142,6 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
-        """Return the gap from which a command counts as stalled. `gaps_s` has the longest gap of
-        each of its last calls.
-        """
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
         # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
         # intervals, because scripts report their steps only once a second.
@@ -169,7 +162,6 @@ class WatchedLearner:
         health = local.progress.health
         position = local.progress.position
         overdue = next((call for call in self._calls if call.gap_s() >= call.limit_s), None)
-        # No command is overdue: end the stall, if there is one.
         if overdue is None:
             if health.stall is not None:
                 seconds = round(trio.current_time() - health.stall.since, 1)
@@ -177,17 +169,15 @@ class WatchedLearner:
                 local.report("train.stall_ended", {"round": position.round, "seconds": seconds})
                 local.send_state()
             return
-        # First stage: the stall is shown, but the others still wait.
         if health.stall is None:
             health.stall = Stall(since=overdue.progressed_at)
             self._all_stalled_at = None
             local.report("train.stalled", {"round": position.round})
-        # Second stage: tell the others to go on without this peer.
         if not health.stall.is_skipped and self._is_time_to_skip(overdue):
             health.stall.is_skipped = True
             position.drop_out()
             local.send_state()
-            local.touch()  # wakes the tasks that wait for a change of the state
+            local.touch()
 
     def _is_time_to_skip(self, call: _Call) -> bool:
         """Whether the others have waited long enough for a stalled command."""
@@ -195,15 +185,15 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        # While no other peer trains, skipping gains nothing. Once another peer trains again, the
-        # long wait counts from that moment.
+        # While no other peer trains, the wait keeps starting anew. So the long wait counts from the
+        # moment when one trains again.
         others = local.trainers.live_others() - local.members.left_out - local.members.stalled
         if not others:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
-        # Without this peer, too few would remain to train. That does not count if the other scripts
-        # have ended: their peers have waited for this one already (`daemon.job.training.ending`).
+        # If the other scripts have ended, `min_peers` is no reason for the long wait: their peers
+        # have waited for this one already (`daemon.job.training.ending`).
         is_needed_for_min_peers = (
             local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
         )

@@ -62,9 +62,9 @@ class Work:
         self._job = job
         self._checkpoints = checkpoints
         self._monitors = monitors
-        # A message that says in which round the training script has ended; empty while it runs.
+        # Says in which round the training script has ended; empty while it runs.
         self.ended = NO_MESSAGE
-        self.paused_s = 0.0  # in the current round, which resets it
+        self.paused_s = 0.0  # the pauses in the current round; `Rounds.run` resets it
         local.progress.data.samples = samples
         local.progress.ending.has_script_ended = False
 
@@ -102,8 +102,7 @@ class Work:
         self._local.touch()
 
     async def run_ahead(self, gathered: trio.Event) -> None:
-        """Take the first steps of the next round while the neighbours' models are still being
-        received.
+        """Take the first steps of the next round while the neighbours' models travel.
 
         If the owner pauses training, the steps stop at once. But the neighbours are told of the
         pause only after the event `gathered`, when their models have arrived. Otherwise they would
@@ -121,16 +120,14 @@ class Work:
         """Call a user-defined algorithm once more after the last round, and save the result at
         once, so that a restart does not repeat the call.
 
-        Returns whether the algorithm has such a final call. `stage` shows the activity in the job's
-        status. Raises LearnerFailed, LearnerDied.
+        Returns whether the algorithm has such a final call. Raises LearnerFailed, LearnerDied.
         """
         if not is_code_reference(self._job.algorithm.name):  # a built-in algorithm
             return False
 
         async def between(working: Working) -> None:
             await self._between_batches(working)
-            # Show that the job trains: the call is long, and it may come without any round before
-            # it.
+            # The call is long, and no round may have come before it. So show that the job trains.
             stage.change(self.activity)
 
         done, _ = await self._learner.call(Finish(), Finished, between=between)
@@ -153,12 +150,10 @@ class Work:
 
     @property
     def activity(self) -> Activity:
-        """The activity that the status shows during a round. If the training script has ended, its
-        reason says so."""
+        """The activity that the status shows during a round."""
         return Activity(State.TRAINING, self.ended)
 
     async def _between_batches(self, working: Working) -> None:
-        """Record the learner's progress, and handle a pause or a checkpoint that is due."""
         local = self._local
         local.progress.position.step = working.done
         local.progress.position.steps = working.steps
