@@ -4,8 +4,8 @@ A member is *expected* if its daemon starts the script itself (--train), if `gos
 started it, or if it has trained the previous run. Each member announces this about itself in a
 notice, so all peers wait for the same members (`daemon.job.training.features.FirstRound`).
 
-The notice also says how far the script is. From that, another peer's script can distinguish an
-experiment that is being trained from an interrupted experiment, which may be replaced in a moment.
+The notice also says how far the script is. So another peer can tell whether an experiment is being
+trained, or was interrupted and may be replaced in a moment.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from daemon.job.state.topics import SCRIPT, STARTING
 
 HAS_TRAINED_KEY = "trained last script run"  # the key in the store
 # The texts of the notice, beside STARTING.
-ATTACHED = "attached "  # followed by the id of the run to which the script was sent last
+ATTACHED = "attached "  # followed by the id of the script's run
 EXPECTED = "expected"  # any other expected member
 
 
@@ -37,9 +37,7 @@ class ExpectedScript:
         *,
         starts_script: bool,
     ) -> None:
-        """`first` is this peer's state in the network's first job. `starts_script` is true if this
-        daemon starts the script itself.
-        """
+        """`first` is this peer's state in the network's first job."""
         self._first_job = first
         self._local = local
         self._notices = notices
@@ -47,7 +45,7 @@ class ExpectedScript:
         self._starts_script = starts_script
         # The number of `gossipd run` commands that are running a script now.
         self._launchers = 0
-        self._script_run = ""  # the run to which the script was sent last; '' before it has one
+        self._script_run = ""  # the run that `finding` gave the script last, or ''
         # Whether this peer has trained the current run or, until that has begun, the previous run.
         self._has_trained = bool(local.store.get(HAS_TRAINED_KEY))
 
@@ -117,17 +115,16 @@ class ExpectedScript:
         return EXPECTED if self._launchers or self._starts_script or self._has_trained else None
 
     def _update_has_trained(self) -> None:
-        """Update and store whether this peer trains the current run. It counts as not training once
-        another peer has completed a round while this peer has no script.
-        """
+        """Update and store `_has_trained`."""
         local = self._local
         posted = self._board.posted
         has_trained = self._has_trained
-        tally = local.contribution.tally  # counts this peer's rounds with steps in the current run
+        tally = local.contribution.tally
         if posted is None or not posted.job.trains_script:
             has_trained = False
         elif tally is not None and tally.rounds:
             has_trained = True
+        # The run has begun without this peer's script.
         elif local.progress.state is State.NO_SCRIPT and any(
             state.run == posted.run and state.round for state in local.view.states().values()
         ):

@@ -45,9 +45,7 @@ class Experiments:
             self._save()
 
     def on_corrected(self, assumed: Job, template: Job) -> None:
-        """Correct the template of the experiments that this peer has led from a guessed (`assumed`)
-        template.
-        """
+        """Give the true `template` to the experiments that were led from an `assumed` one."""
         digest = template_digest(assumed)
         for number, known in self._known.items():
             if known.template_digest == digest:
@@ -70,9 +68,7 @@ class Experiments:
         self._local.remember({EXPERIMENTS_KEY: msgspec.json.encode(self._known).decode()})
 
     def versions(self, experiment: Experiment) -> list[str]:
-        """Return the ids of the versions that have trained the run that `experiment` names, the
-        oldest first.
-        """
+        """Return the ids of the versions of the run that `experiment` names, the oldest first."""
         known = self._known.get(experiment.number)
         if known is None or not are_equal(known.config, experiment.config):
             return []
@@ -126,8 +122,8 @@ def template_digest(template: Job) -> str:
     Settings at their defaults are left out, so the digest stays the same when a release adds a
     setting.
     """
-    # Also leave out the settings that may change while a training goes on (`continues`). The rounds
-    # and the algorithm's keys count in any case, so they are added below.
+    # Also leave out the settings that may change while a training goes on (`continues`). But the
+    # number of rounds and the algorithm's keys always count.
     table = table_without(
         template, lambda setting, value: setting.continues or value == setting.default
     )

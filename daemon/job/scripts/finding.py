@@ -8,10 +8,11 @@ The script asks again until it may attach. The table shows the answers:
     is new, or was interrupted    submits it                  waits, or fetches its model
 
 A script with neither a config nor a name for its run (`Request.is_plain`) attaches to the job as it
-is, unless that is a run of an experiment, or the script was started with --fresh. That option asks
-to train again from new weights, although an equal run may exist.
+is, unless that is a run of an experiment. With --fresh, a script asks to train again from new
+weights, although an equal run may exist.
 
-While there is no job, the founder counts as the leader.
+An experiment's number is that of a version. So it was begun after version n if its number is above
+n. While there is no job, the founder counts as the leader.
 
 Rules kept here:
 - a script stays in the experiment of its first run. If the leader begins another experiment, the
@@ -78,7 +79,6 @@ class Request:
     """What a script asks for.
 
     - `name`: the name of the run, or ''.
-    - `config`: its hyperparameters.
     - `experiment`: the number of the experiment to which the script has attached before; None if it
       has not attached yet.
     - `fresh_after`: with --fresh, the job's version when the script started; otherwise None.
@@ -106,9 +106,10 @@ class Answer:
 
     action: Action
     reason: str = ""  # why the script has to wait, or is refused
-    # The number of the experiment; 0 for none.
-    experiment: int = 0
-    version: str = ""  # the id of the version to attach to; '' for whichever version is current
+    experiment: int = 0  # its number
+    # The id of the version to attach to; '' for whichever is current. With SUBMIT, it is the
+    # version to replace. With WAIT, it is the current one, if the wanted model may be fetched.
+    version: str = ""
     is_finished: bool = False  # whether that version has ended here
     is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
     job: Job | None = None  # the job that the script is to submit
@@ -140,10 +141,8 @@ class RunFinder:
         """
         self._local = local
         self._board = board
-        self._experiments = experiments  # remembers the versions of each run, and which have ended
+        self._experiments = experiments
         self._final_models = final_models  # knows which other members still train or merge
-        # `_expected` knows at which members scripts are expected, and `_waits` puts a script's wait
-        # into words.
         self._expected = expected
         self._waits = waits
         self._template = template
@@ -154,9 +153,7 @@ class RunFinder:
         self._ending_run = ""
         self._ending_since = 0.0
         self.replaced_run = ""
-        """The run that a script was told to replace by a new submission, even if the job
-        is equal.
-        """
+        """The version that a script was told to replace, even by an equal job."""
 
     def leads(self, *, is_founder: bool) -> bool:
         """Whether this peer's script submits the runs."""
@@ -179,15 +176,13 @@ class RunFinder:
         """Choose the experiment for a script at a peer that follows. Returns the answer and the
         experiment's config.
 
-        `values` are the hyperparameters that the owner has set. If there are none, the current
-        experiment is chosen.
+        `values` are the hyperparameters that the owner has set. The first experiment whose config
+        has them all wins. The current one is tried first; earlier ones only if there are `values`.
         """
         posted = self._board.posted
         if posted is None:
             return Answer(Action.WAIT, NO_JOB), {}
         current = posted.job.experiment
-        # Try the current experiment first. If the owner has set values, also try the earlier
-        # experiments, newest first. The first whose config has all these values wins.
         candidates = [(current.number, current.config)] if current.number else []
         if values:
             stored = self._experiments.newest_first()
@@ -203,7 +198,6 @@ class RunFinder:
         return Answer(Action.WAIT, self._not_begun(wanted)), {}
 
     def _not_begun(self, wanted: str) -> str:
-        """Return the reason for a wait: the leader has not begun the `wanted` run."""
         return self._waits.for_leader(f"{self._leader} has not begun {wanted} yet")
 
     def _why_not_given(self, number: int, posted: PostedJob) -> str:
@@ -218,7 +212,7 @@ class RunFinder:
         return str(posted.refused)
 
     def _is_past(self, number: int) -> bool:
-        """Whether an experiment has no run that is being trained."""
+        """Whether an experiment is not the current one, or its current run has ended here."""
         posted = self._board.posted
         if posted is None or posted.job.experiment.number != number:
             return True
@@ -231,14 +225,12 @@ class RunFinder:
         return self._is_past(number) or not self._expected.is_trained_elsewhere()
 
     def _is_before_fresh(self, number: int, fresh_after: int | None) -> bool:
-        """Whether a following script that was started with --fresh skips experiment `number`."""
-        # It skips an experiment that began before the script started, unless that experiment is
-        # still being trained.
+        """Whether a following script with --fresh skips an experiment, because it began before the
+        script, and is no longer being trained."""
         return fresh_after is not None and number <= fresh_after and self._is_past(number)
 
     @property
     def _leader(self) -> str:
-        """The leader's name, for messages."""
         return self._local.progress.leader_name or "the job's leader"
 
     # The run.
@@ -282,27 +274,23 @@ class RunFinder:
         return Answer(Action.REFUSE, INTERRUPTED.format(finding))
 
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
-        """Answer a script that has neither a config nor a name for its run."""
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             # The script will find nothing to attach to, and reports why.
             return Answer(Action.ATTACH)
         current = posted.job.experiment
         is_experiment = bool(current.number)
-        # An experiment has replaced the script's run.
         if is_experiment and request.has_attached:
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
         # The script was started with --fresh, and no run has been submitted since then.
         wants_newer_run = request.fresh_after is not None and posted.version <= request.fresh_after
-        # The leader's script replaces an experiment, or a run that it does not want, by a new run.
         if leads and (is_experiment or wants_newer_run):
             job = self._template()
             if wants_newer_run:
                 job = replace(job, training=replace(job.training, start="fresh"))
             return await self._submit(job, continues_experiment=False)
-        # Other peers cannot replace the run. They wait if it belongs to an experiment, or if it is
-        # finished and they want a newer run.
+        # Only the leader can replace the run.
         if is_experiment:
             return Answer(Action.WAIT, IS_PLAIN.format(leader=self._leader, run=current))
         if wants_newer_run and is_finished:
@@ -313,9 +301,8 @@ class RunFinder:
         """Answer a script at the leader: let it attach to a known run, or submit a new run."""
         posted = self._board.posted
         template = self._template()
-        # Step 1: find the experiment. It is the one that the script is in already, or else one that
-        # this peer has led with the same config. With --fresh, only experiments after
-        # `after_version` count. A new experiment gets the number of the next version.
+        # Step 1: find the experiment. It is the one that the script is in, or else one that this
+        # peer has led with the same config since the last --fresh, or else a new one.
         after_version = request.fresh_after or 0
         if posted is not None and _asks_for_fresh_start(posted.job):
             after_version = posted.version
@@ -338,9 +325,7 @@ class RunFinder:
         )
 
     def _follow(self, request: Request) -> Answer:
-        """Answer a script at a peer that is not the leader: let it attach to a known run, or wait
-        until the leader submits that run.
-        """
+        """Answer a script at another peer: let it attach to a known run, or wait for the leader."""
         posted = self._board.posted
         if posted is None:
             return Answer(Action.WAIT, NO_JOB)
@@ -351,12 +336,10 @@ class RunFinder:
             return replace(answer, is_idle=self._is_idle(number))
         if (refusal := self._refusal_to_skip(request)) is not None:
             return refusal
-        # The leader is now training another experiment than the script's.
         if current.number not in (0, number) and not self._is_past(current.number):
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
         reason = self._not_begun(wanted)
-        # The script's experiment is not the current one, so it has to wait for the leader.
         if not number or current.number != number:
             return Answer(Action.WAIT, reason)
         # The experiment is the right one, but the leader trains another of its runs.
@@ -379,9 +362,7 @@ class RunFinder:
         return current if current in numbers else next(iter(numbers), 0)
 
     def _known_run(self, wanted: Experiment) -> Answer | None:
-        """Return the answer ATTACH if the `wanted` run has ended here or is the current run;
-        otherwise None.
-        """
+        """Answer ATTACH if the `wanted` run has ended here or is the current one; else None."""
         posted = self._board.posted
         if version := self._experiments.finished_version(wanted):
             return Answer(
@@ -404,9 +385,6 @@ class RunFinder:
             return answer
         if continues_experiment and local.pause:
             return Answer(Action.WAIT, self._waits.interruption())
-        # The current run may be replaced if it has ended at all members. If it has not ended here,
-        # it stays while another script is attached, or while the others still train it for the same
-        # experiment.
         if self._experiments.is_finished(posted.run):
             if ending := self._still_ending(posted):
                 return Answer(Action.WAIT, f"the run before is ending at {local.names_of(ending)}")
@@ -417,7 +395,6 @@ class RunFinder:
             reason = f"the others still train {posted.job.experiment}"
             is_held_up = local.progress.state is State.WAITING
             return Answer(Action.WAIT, f"{reason}: {self._waits.now()}" if is_held_up else reason)
-        # In the answer SUBMIT, `version` names the run that is to be replaced.
         return replace(answer, version=posted.run)
 
     def _still_ending(self, posted: PostedJob) -> set[str]:
@@ -427,7 +404,6 @@ class RunFinder:
         """
         local = self._local
         now = trio.current_time()
-        # Start the time limit with the first call for this run.
         if self._ending_run != posted.run:
             self._ending_run = posted.run
             self._ending_since = now

@@ -1,6 +1,7 @@
 """Saves the last model that all owners of a run have trained, in case one of them stops early.
 
-`daemon.job.scripts.owners` says who these are, and when one of them counts as missing.
+`daemon.job.scripts.owners` says who these are. One of them is *missing* if it has trained less than
+MIN_FRACTION of the rounds.
 
 A model soon forgets the data of an owner that has stopped. So the saved model may be better than
 the final model. It is stored next to the checkpoints, in the format of `gossipctl model export`.
@@ -9,9 +10,7 @@ Rules kept here:
 - the saved model is the model after the first round in which an owner is absent. Keeping the model
   of the round before would need a copy in every round;
 - a script that crashes again and again is back for a moment each time. So an owner has *returned*
-  only when all owners have trained together for as many rounds as an owner may be absent
-  (`owners.MIN_FRACTION`);
-- a model from before an owner's first round lacks that owner, and is deleted;
+  only when all owners have trained together again, for 1 − MIN_FRACTION of the run's rounds;
 - the file is deleted at the end if no owner was missing, or if all have returned.
 """
 
@@ -55,9 +54,10 @@ class LastComplete:
         self._last_absence: int | None = None
 
     async def after_round(self, number: int, training: Set[str], *, are_all_training: bool) -> None:
-        """Save the model if an owner has stopped in round `number`, which the members `training`
-        have trained. Raises LearnerDied."""
+        """Save the model if an owner has stopped in round `number`. `training` are the members that
+        have trained that round. Raises LearnerDied."""
         rounds = self._job.training.rounds
+        # An owner trains for the first time, so a saved model lacks that owner.
         if self._have_trained and not training <= self._have_trained:
             self._delete()
             self._last_absence = None
@@ -68,7 +68,8 @@ class LastComplete:
                 self._last_absence is None or number > self._last_absence + return_rounds
             )
             return
-        # A new owner that is only expected so far has not stopped.
+        # If all that have ever trained still do, the absent owner is a new one that has yet to
+        # begin.
         has_just_stopped = self._has_all_owners and training != self._have_trained
         self._has_all_owners = False
         # An absence before all owners have first trained together is a late start, and no stop.

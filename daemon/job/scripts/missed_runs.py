@@ -83,12 +83,10 @@ class MissedRuns:
         posted = self._board.posted
         if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
-        # Only runs of the current experiment are given. The run's name follows STREAM.
         wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
         version = self._experiments.finished_version(wanted)
         if not version:
             raise FetchFailed("this run has not ended here")
-        # A model that the user has imported from a file is never given.
         tally = read_tally(self._local.store, version)
         if tally is not None and tally.is_replaced:
             raise FetchFailed("this run's model was replaced here")
@@ -97,10 +95,8 @@ class MissedRuns:
             metadata, weights = await trio.to_thread.run_sync(read_final_weights, folder)
         except (OSError, NoCheckpoint):
             raise FetchFailed("this run's checkpoint cannot be read") from None
-        # The earlier job may have had fewer recipients, or a robust rule.
         if not _may_share(metadata.job, posted):
             raise FetchFailed("this run had other settings")
-        # If the final model's hash is known, the checkpoint must have exactly that model.
         outcome = self._local.run_table.final_outcome_of(version)
         if outcome is not None and not await _is_final(memoryview(weights), outcome):
             raise FetchFailed("this run's final model is not stored here")
@@ -130,8 +126,8 @@ class MissedRuns:
 
     @contextlib.asynccontextmanager
     async def fetched_final(self, version: str, outcome: Outcome) -> AsyncIterator[Path | None]:
-        """Download the final model of a run that has ended here, and yield the path of a temporary
-        file with it.
+        """Download the final model of a run that has ended here, to repair its checkpoint, and
+        yield the path of a temporary file with it.
 
         Yields None if no neighbour has given a model with the hash in `Outcome`. Raises OSError.
         """
@@ -147,9 +143,7 @@ class MissedRuns:
     async def _download_final(
         self, version: str, outcome: Outcome
     ) -> tuple[str, memoryview] | None:
-        """Ask the donors in order, until one gives a model with the hash in `Outcome`. Returns as
-        `_download` does. Only a run of the current experiment can be fetched.
-        """
+        """Return the first result of `_download` that has the hash in `outcome`, or None."""
         posted = self._board.posted
         stored = self._local.run_table.get(job_key(version))
         if posted is None or not stored:
@@ -195,7 +189,6 @@ class MissedRuns:
         def on_progress(received: int, size: int) -> None:
             silence.deadline = trio.current_time() + SILENT_DONOR_S
 
-        # Give up after SILENT_DONOR_S without any bytes: `on_progress` moves the deadline.
         with trio.move_on_after(SILENT_DONOR_S) as silence:
             try:
                 offer, weights = await self._local.overlay.fetch(
@@ -208,22 +201,17 @@ class MissedRuns:
         return None
 
     def on_posted(self, posted: PostedJob) -> None:
-        """When another experiment begins, delete the models that were downloaded for other
-        experiments.
-        """
+        """When an experiment begins, delete the downloaded models of all others."""
         number = posted.job.experiment.number
-        # 0 means that the job belongs to no experiment.
         if number in (0, self._experiment):
             return
         self._experiment = number
-        # In the name of a downloaded model, the experiment's number follows RECEIVED.
         for path in self._checkpoint_path(RECEIVED).parent.glob(f"{RECEIVED}*"):
             if not path.name.startswith(f"{RECEIVED}{number}-"):
                 with contextlib.suppress(OSError):  # a leftover file only uses disk space
                     path.unlink()
 
     def _download_path(self, wanted: Experiment) -> Path:
-        """Return the path of the file for a run's downloaded model."""
         return self._checkpoint_path(f"{RECEIVED}{wanted.number}-{digest_of(str(wanted))}")
 
 
@@ -236,8 +224,8 @@ async def _is_final(weights: memoryview, outcome: Outcome) -> bool:
 
 
 def _may_share(text: str, posted: PostedJob) -> bool:
-    """Whether the model of an earlier job may be given to the members of the current job. `text` is
-    the earlier job as JSON.
+    """Whether the model of an earlier job, which `text` has as JSON, may be given now. It may not
+    if that job had a robust rule, or if the current job gives its results to further members.
     """
     earlier = job_from_json(text, source="the checkpoint's job")
     new_recipients = posted.job.study.recipients_beyond(earlier.study.recipients)

@@ -36,10 +36,8 @@ ASK_S = 1.0
 OF_DEVICE = ("foreach", "fused", "capturable", "differentiable")
 # With these limits, the settings fit into a notice.
 MAX_SETTINGS = 24
-MAX_NAME = 40  # the maximum length of a setting's name, in characters
-# The maximum length of a value, in characters; enough for the learning rates of 25 parameter
-# groups.
-MAX_VALUE = 300
+MAX_NAME = 40  # characters
+MAX_VALUE = 300  # characters; enough for the learning rates of 25 parameter groups
 WITHHELD = ""  # sent in place of a value in a private job
 # Matches a number such as 0.01 or 1e-3, unless it is part of a word or of a version number.
 NUMBER = re.compile(r"(?<![\w.])\d+(\.\d*)?(e[-+]?\d+)?(?![\w.])")
@@ -68,9 +66,7 @@ class OptimizerCheck:
         self._warning = ""
 
     def on_new_script(self) -> None:
-        """Read the settings again at the next call of `warning`, because another script has
-        attached.
-        """
+        """Make the next call of `warning` read the settings again."""
         self._asked_at = -math.inf
 
     async def warning(self) -> str:
@@ -82,7 +78,6 @@ class OptimizerCheck:
             # An empty instruction asks for nothing. The reply has the settings of the optimizer.
             reply, _ = await self._learner.call(TellScript(""), ScriptTold)
             self._own = comparable(reply.optimizer) if reply.is_attached else None
-        # Compare again only if this script's settings or the members' notices have changed.
         inputs = (self._own, self._notices.version(OPTIMIZER.name))
         if inputs != self._compared:
             self._compared = inputs
@@ -90,9 +85,7 @@ class OptimizerCheck:
         return self._warning
 
     def _compare(self, own: Settings) -> str:
-        """Compare all members' settings with the leader's, publish this peer's notice, and return
-        the warning, or ''. `own` has the settings of this peer's script.
-        """
+        """Do the work of `warning`, with the settings of this peer's `own` script."""
         me = self._local.overlay.my_id
         leader = self._leader()
         by_member = {
@@ -103,8 +96,6 @@ class OptimizerCheck:
         # The leader's settings; empty until its notice has arrived, so that nothing differs.
         reference = by_member.pop(leader, {})
         differing = {peer: differences(settings, reference) for peer, settings in by_member.items()}
-        # The leader publishes all its settings. Another member publishes only those that differ,
-        # and in a private job only their names.
         shared = own if me == leader else differing[me]
         if self._is_private and me != leader:
             shared = dict.fromkeys(shared, WITHHELD)

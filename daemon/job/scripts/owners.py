@@ -1,16 +1,17 @@
 """Enters into a run's outcome who has trained the run, who was missing, and why.
 
-The *owners of a run* are given by their members: those that have trained it, those whose scripts
-were expected (`expected`), and the owners of the previous run. A member stops being one when it is
-revoked or blocked, withdraws, or is dropped from the member table.
+The *owners of a run* are this peer and the members that have trained it. The previous run's owners
+and the members whose scripts were expected (`expected`) are owners too, unless they are revoked or
+blocked, have withdrawn, or were dropped from the member table.
 
 Rules kept here:
-- an owner is *missing* if it took part in less than MIN_FRACTION of the rounds that any owner has
-  trained. So a single lost exchange of models does not mark a run as incomplete;
+- an owner is *missing* if it took part in less than MIN_FRACTION of the most active owner's rounds.
+  So a single lost exchange of models does not mark a run as incomplete;
 - rounds in which its group was split off from the others do not count (`mixed_rounds`);
-- an owner that has ended says in how many rounds its update was used. That number is used if every
-  round should average with the same partners. Otherwise, and for an owner that is gone, this peer
-  counts the rounds in which it has seen the owner train;
+- an owner that has ended reports how many rounds it has trained, and how many of them *alone*,
+  where no partner used its update. If the job has the same partners in every round, the report is
+  *exact*, and the rounds alone do not count. Otherwise, and for an owner that is gone, this peer
+  estimates from the rounds in which it has seen the owner train;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
@@ -88,8 +89,9 @@ class RunOwners:
         # By id: the names of the previous run's owners, and of the members that were expected
         # since.
         self._expected = {owner.peer: owner.name for owner in last_owners(local.run_table)}
-        self._absences: dict[str, _Absence] = {}  # the last one of each member
-        self._absent_rounds = Counter[str]()  # how long each of those has lasted
+        # By member: its last absence, and for how many rounds that has lasted.
+        self._absences: dict[str, _Absence] = {}
+        self._absent_rounds = Counter[str]()
         # The members that had a reason for not training at the last check.
         self._absent: Set[str] = set()
         # By member: in how many rounds this peer has seen it train.
@@ -104,8 +106,6 @@ class RunOwners:
         if not is_in_table(self._job):
             return False
         local = self._local
-        # Another member counts as training if it has sent a statement, has not stopped since, is
-        # alive, and has not lost its link to this peer.
         stopped = local.members.left_out | local.members.ended
         training = {
             peer
@@ -129,8 +129,9 @@ class RunOwners:
         return self._owners() <= training
 
     def _note_partners(self, result: RoundResult, neighbours: Collection[str]) -> None:
-        """Where partners alternate, or exchange in the background, one round's messages say little
-        about a split. So these neighbours count in every round."""
+        """Enter with whom this peer was in contact in a round, to detect a split later."""
+        # Where partners alternate, or exchange in the background, one round's messages say little
+        # about a split. There, all `neighbours` count in every round.
         mixed = [*(result.weights or ()), *result.slow_peers]
         partners = mixed if has_steady_partners(self._job) else neighbours
         if (tally := self._local.contribution.tally) is not None:
@@ -185,13 +186,10 @@ class RunOwners:
                     self._note_reasons()
             topics = (STATEMENT, UNMIXED, PARTNERS, SCORES, STEPS_SHARE)
             versions = [self._notices.version(topic.name) for topic in topics]
-            # After the end, update the stored entries whenever a notice on these topics has
-            # changed.
             if local.progress.state.is_finished and versions != seen_versions:
                 seen_versions = versions
                 self._update(set())
-            # The minimum number of records for sharing a score has changed, so decide again which
-            # scores to send.
+            # The threshold for small cells decides which scores may be sent.
             if local.min_records != min_records:
                 min_records = local.min_records
                 self._scores.post(self._job)
@@ -214,7 +212,6 @@ class RunOwners:
                 self._expected[notice.peer] = self._local.name_of(notice.peer)
 
     def _owners(self) -> set[str]:
-        """Return the run's owners, as the module's docstring defines them."""
         local = self._local
         table = local.overlay.members
         expected = self._expected.keys() - local.progress.withdrawals.keys()
@@ -226,11 +223,10 @@ class RunOwners:
         return {peer for peer in members if not local.ignores(peer)} | self.trained() | {self._me}
 
     def _are_notices_due(self) -> bool:
-        """Whether a member has its final model, but has not called `post` yet. Only releases that
-        send the notice UNMIXED call it.
-        """
+        """Whether a member has its final model, but has not called `post` yet."""
         local = self._local
-        # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`.
+        # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`. Older releases
+        # send neither.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
         posted = self._notices.read(STEPS_SHARE, self._run).keys()
         return bool(ending - posted - local.members.left_out)
@@ -257,28 +253,24 @@ class RunOwners:
         """
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
-        # Do nothing until the run has a final model, and its owners are stored or given.
-        # `shared_sha256` is the hash of those weights of that model that the peers exchange.
+        # Do nothing until the final model's hash is known, and the owners are stored or given.
         if outcome is None:
             return
         has_shared_hash = bool(outcome.shared_sha256)
         if not has_shared_hash or not (outcome.owners or peers):
             return
         new = [Owner(peer=peer, name=self._name_of(peer)) for peer in peers]
-        # Work on copies of the stored entries (`replace` without changes makes a copy). An entry's
-        # `missing` says why the owner is missing, and is '' if it is not.
+        # `replace` without changes makes a copy.
         owners = [msgspec.structs.replace(owner) for owner in outcome.owners] or new
         self._count_and_mark_missing(owners, outcome.round)
         scores = self._notices.read(SCORES, self._run)
         steps_fractions = self._notices.read(STEPS_SHARE, self._run)
         for owner in owners:
             owner.steps_share = steps_fractions.get(owner.peer) or owner.steps_share
-            # Enter a score only if it was measured on the same final model as this peer's.
             shown = scores.get(owner.peer)
             if shown is not None and shown.shared_sha256 == outcome.shared_sha256:
                 owner.metrics = shown.metrics
                 owner.records = shown.records
-        # Put the missing owners first, so that MAX_OWNERS does not cut them off.
         owners.sort(key=lambda owner: (not owner.missing, owner.name, owner.peer))
         local.run_table.change_outcome(self._run, owners=owners[:MAX_OWNERS])
 
@@ -288,7 +280,7 @@ class RunOwners:
         return name if is_known else self._expected.get(peer, name)
 
     def _count_and_mark_missing(self, owners: list[Owner], last_round: int) -> None:
-        """Count the owners' rounds, and say who is missing."""
+        """Set each owner's `rounds`. If they are too few, set its `missing` to the reason."""
         # Step 1: count the rounds of each owner that is not yet known to be missing. An exact
         # report replaces the stored number; an estimate can only raise it.
         reports = self._final_models.rounds_by_member()
@@ -298,21 +290,23 @@ class RunOwners:
             rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
             is_exact = self._is_report_exact(report)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
-        # Step 2: find how many rounds an owner needs. For example, if the most active member has
-        # trained 100 rounds, an owner needs 90.
+        # Step 2: find how many rounds an owner needs.
         known_rounds = [
             *(owner.rounds for owner in owners),
             *(report.trained for report in reports.values()),
         ]
         most_rounds = min(last_round, max(known_rounds))
         needed_rounds = MIN_FRACTION * most_rounds
-        # If others have gone on together, this peer's rounds alone count as little as at theirs.
+        # Step 3: this peer's own count includes the rounds that it has trained alone. If two others
+        # have enough rounds, they have gone on together, and do not count those. Subtract them here
+        # too, so that all peers judge the run alike.
         others = [owner for owner in present if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:
             for owner in present:
                 own = reports.get(self._me) if owner.peer == self._me else None
                 if own and self._is_report_exact(own):
                     owner.rounds = min(owner.rounds, own.trained - (own.alone or 0))
+        # Step 4: mark the owners that have too few rounds.
         ending = self._final_models.training() | self._final_models.merging()
         partners = self._notices.read(PARTNERS, self._run)
         split_off = mixed_rounds.rounds_split_off(
@@ -321,6 +315,8 @@ class RunOwners:
         for owner in present:
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
             if split_rounds and owner.rounds - split_rounds < needed_rounds:
+                # Name the split if it has cost at least as many rounds as all other causes, or if
+                # the owner would have had enough rounds without it.
                 is_main_cause = split_rounds >= last_round - owner.rounds
                 if is_main_cause or owner.rounds >= needed_rounds:
                     owner.missing = WAS_SPLIT_OFF.format(split_rounds)
@@ -331,14 +327,14 @@ class RunOwners:
             # is not judged now.
             owner.is_pending = has_too_few_rounds and owner.peer in ending
             if has_too_few_rounds and not owner.is_pending:
-                # It may have trained enough, and most of the missing rounds alone.
+                # It was alone if it has trained enough and was never seen absent, and its rounds
+                # alone explain at least half of the rounds that it lacks.
                 trained = reports[owner.peer].trained if owner.peer in reports else 0
                 was_alone = trained >= max(needed_rounds, (most_rounds + owner.rounds) / 2)
                 was_alone &= not self._absent_rounds[owner.peer]
                 owner.missing = WAS_ALONE if was_alone else self._why_missing(owner, last_round)
 
     def _is_report_exact(self, report: Rounds) -> bool:
-        """Whether an owner has said in how many rounds its update was used, and all should be."""
         return has_steady_partners(self._job) and report.alone is not None
 
     def _rounds_of(self, peer: str, report: Rounds, last_round: int) -> int:
@@ -355,21 +351,21 @@ class RunOwners:
         return max(report.trained, self._seen_rounds[peer] + unseen)
 
     def _why_missing(self, owner: Owner, last_round: int) -> str:
-        """Say why an owner has too few rounds: its own reason if that explains most of them, and
-        otherwise what the member table shows.
-        """
+        """Say why an owner has too few rounds."""
         peer = owner.peer
         table = self._local.overlay.members
         absence = self._absences.get(peer)
         if absence is not None and not absence.round and self._seen_rounds[peer]:
             absence = None  # its script had only not begun yet
+        # The last absence began too late to explain half of the rounds that the owner lacks.
         if absence is not None and last_round - absence.round < (last_round - owner.rounds) / 2:
             return CAME_LATE
         earlier_reason = absence.reason if absence else CAME_LATE
-        if peer in self.training:
+        if peer in self.training:  # it was back in the last round
             explains_most = self._absent_rounds[peer] >= (last_round - owner.rounds) / 2
             return f"for a while: {earlier_reason}" if absence and explains_most else CAME_LATE
         if absence or peer in self._final_models.posted() or table.is_live(peer):
             return self._current_reasons().get(peer, earlier_reason)
+        # It has gone offline without giving a reason.
         states = {member.entry.peer_id: member.state for member in table.members()}
         return HAS_LEFT if states.get(peer) is MemberState.LEFT else IS_AWAY

@@ -25,8 +25,7 @@ from learner.job.settings import Job
 # The store's key for the scores shown so far, as pairs of a run's name and its number of held-out
 # groups of records.
 SHOWN_BEFORE = "scores shown before"
-# The maximum number of these pairs. Overflow rule: the oldest pair is forgotten.
-MAX_REMEMBERED = 200
+MAX_REMEMBERED = 200  # overflow rule: the oldest pair is forgotten
 PRIVATE = "the job is private, and scores tell something about the records that it protects"
 NO_SCORES = "this run has no scores of its final model; pass `evaluate` to gossipd.attach"
 NEAR_COUNT = (
@@ -52,8 +51,7 @@ class SharedScores:
         self._local.store.put({SHOWS_SCORES: "yes" if is_allowed else ""})
 
     def post(self, job: Job) -> str:
-        """Publish the finished run's scores if that is allowed; otherwise withdraw any published
-        scores.
+        """Publish the finished run's scores if that is allowed; otherwise withdraw them.
 
         Returns why the scores are withheld although the owner has chosen to show them, or ''.
         """
@@ -75,9 +73,7 @@ class SharedScores:
         return reason
 
     def _what_may_leave(self, job: Job, outcome: Outcome) -> tuple[dict[str, float], str]:
-        """Return the scores that may be shown, and ''. If no score may be shown, return an empty
-        dict and the reason.
-        """
+        """Return the scores that may be shown, and the reason if there are none."""
         if job.privacy.active:
             return {}, PRIVATE
         evaluated = outcome.last.get("figures", {})
@@ -89,9 +85,11 @@ class SharedScores:
             is_near = groups_before and 0 < abs(groups - groups_before) < min_records
             if run_name == job.experiment.run and is_near:
                 return {}, NEAR_COUNT.format(groups_before, groups, min_records)
-        # With two classes, even a mean over all records tells how rare one class is. So no metric's
-        # name is passed, and each is checked by the same strict rule. A metric that is not in
-        # `evaluated` comes from the script's `peer.report`, with an unknown number of groups (0).
+        # `why_withheld` needs enough records of each class, except for means over all records,
+        # which it knows by name. With two classes, even such a mean tells how rare one class is, so
+        # no name is passed.
+        # A metric that is not in `evaluated` comes from the script's `peer.report`, and its number
+        # of groups is unknown (0).
         objections = {
             name: why_withheld(
                 "" if len(class_counts) == 2 else name,

@@ -60,15 +60,13 @@ class ScriptWaits:
             return ""
         if interruption := self.interruption():
             return interruption
-        # The members for which the round, or its secure sum, waits now.
         awaited = {*progress.waits.awaited, *(progress.sums.awaited if progress.sums else ())}
         if progress.state is State.TRAINING and awaited:
             first_sentence = f"the round waits for {self._local.names_of(awaited)}"
             return ". ".join(
                 [first_sentence, *(self._describe_members(awaited) or ["See: gossipctl status"])]
             )
-        # No round is waiting. If the run itself waits, give its reason, and then describe the
-        # members that it waits for, or else all that are missing.
+        # No round is waiting, but the run itself may be.
         if progress.state not in (State.WAITING, State.STARTING) or not progress.reason:
             return ""
         sentences = [str(progress.reason)]
@@ -79,9 +77,7 @@ class ScriptWaits:
         return ". ".join(sentences)
 
     def interruption(self) -> str:
-        """Say who has stopped or paused training, and how to continue it; '' if it is neither
-        stopped nor paused.
-        """
+        """Say who has stopped or paused training, and how to continue it; otherwise ''."""
         local = self._local
         if self._is_stopped():
             return "training is stopped by this peer's owner; to go on: gossipctl train start"
@@ -103,7 +99,6 @@ class ScriptWaits:
         return f"{finding}. Unless a script runs there, its owner starts one: gossipd run SCRIPT"
 
     def _leader(self) -> str | None:
-        """Return the leader's id, or None if it is not known."""
         posted = self._board.posted
         return None if posted is None else posted.brief()["author"]
 
@@ -115,7 +110,6 @@ class ScriptWaits:
         """
         local = self._local
         me = local.overlay.my_id
-        # All other members that could train, whether they are online or not.
         members = {
             member.entry.peer_id
             for member in local.overlay.members.members()
@@ -151,12 +145,9 @@ class ScriptWaits:
         if not local.overlay.members.is_live(peer):
             sentence = f"{name} is offline; {START_AGAIN}"
             return f"{sentence}; or {TAKE_OVER}" if peer == self._leader() else sentence
-        # The member is online. Its owner may have declined the job or withdrawn from it.
         code = local.progress.withdrawals.get(peer)
         if code is not None:
             return f"{name} takes no part: {reasons.TEXTS[code]}"
-        # Otherwise use its notices: the topic REASON has its reason code for this run, and the
-        # topic SCRIPT says whether its script is starting.
         code = self._notices.read(REASON, local.progress.run).get(peer)
         if code in (None, reasons.NO_SCRIPT) and self._notices.read(SCRIPT).get(peer) == STARTING:
             return f"The script of {name} is still starting"
