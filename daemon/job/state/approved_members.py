@@ -1,12 +1,11 @@
 """The members that this peer's owner has approved for secure aggregation.
 
 An issuer can create any number of members, all controlled by one party. So a sum hides an update
-only among the members that its owner has approved. A peer takes part only if the sum group has
-enough of them for the smallest group.
+only among the members that its owner has approved.
 
 Rules kept here:
-- each peer checks each sum group against its own approved members. Others may be in a sum, but do
-  not count for the smallest group;
+- a peer takes part only if the sum group has enough of its own approved members for the smallest
+  group. Others may be in the sum too;
 - an approval names its members. Only another approval changes them;
 - where the owner is not asked, the approval is *open* until this peer masks its first update: the
   members that train the job at that moment become the approved members;
@@ -55,8 +54,7 @@ class ApprovedMembers:
         """Whether this peer may mask its update for a sum over `group`.
 
         `counting` lists the members that add a real update, and not only zeros. `repeats` is true
-        if training again would give this peer the same update. In that case the group must consist
-        of exactly the approved members, so that no two sums differ by one member.
+        if this peer's update repeats; the group must then be exactly the approved members.
         """
         counted = self.counted(counting).intersection(group)
         is_exactly_approved = set(group) == counted == self.members
@@ -87,10 +85,8 @@ class MemberApprovals:
 
     @property
     def current(self) -> ApprovedMembers:
-        """The approved members now. Read them for each group: the owner may have approved more
-        members."""
+        """The members that count now. Do not cache them: the owner may approve more."""
         members = self._present() if self.named is None else self.named
-        # If this peer's update repeats, only the members of its last sum count.
         return ApprovedMembers(
             self.last_sum_members or (members - self.not_training), self._smallest
         )
@@ -101,9 +97,7 @@ class MemberApprovals:
         return self.named is None
 
     def begin_run(self, run: str, smallest: int, *, otherwise: Stored | None = None) -> None:
-        """Load the stored approval of a run. If the run has no stored approval, use `otherwise`. If
-        that is None too, the approval is open.
-        """
+        """Load a run's stored approval, or else use `otherwise`, or else an open approval."""
         self._run = run
         self._smallest = smallest
         self.not_training = frozenset()
@@ -118,8 +112,8 @@ class MemberApprovals:
         return frozenset(entry["members"]), entry["origin"]
 
     def close(self) -> ApprovedMembers:
-        """End an open approval with the members that are present, and return them. Call it
-        before an update is masked, and check the group against the result. Raises StoreFailed."""
+        """End an open approval with the members that are present, and return `current`. Check
+        each group against this result before masking. Raises StoreFailed."""
         if self.named is None:
             members = self._present()
             self._store.put(approval_entry(self._run, members, UNASKED))
@@ -137,7 +131,7 @@ class MemberApprovals:
 
 def able_to_sum(group: Group) -> frozenset[str]:
     """Return the live members that train, including this peer, except those whose release is known
-    to have no secure aggregation. `group` is the job's group.
+    to have no secure aggregation.
     """
     older = {peer for peer in group.links if group.version_of(peer) < SUMS_SINCE}
     older |= {conflict.peer for conflict in group.version_conflicts()}

@@ -23,7 +23,7 @@ from overlay.wire.codec import Packed, since
 AVERAGES_SINCE = 20  # the protocol version that added these messages
 # The protocol version that added reuse of the last group, and fetching of the last mean.
 KEPT_SINCE = 21
-MAX_NAMED = 64
+MAX_NAMED = 64  # the most ids in `Named`
 
 Digest = Annotated[str, msgspec.Meta(max_length=32)]
 Number = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
@@ -33,9 +33,7 @@ Named = Annotated[tuple[PeerId, ...], msgspec.Meta(max_length=MAX_NAMED)] | None
 
 
 class AverageStep(Packed, frozen=True, tag="average"):
-    """One step of the agreement on a group. `note` is the message of the agreement protocol
-    (`daemon.job.state.sum_notes`). `peers` is read only if `note` is a `GroupTerms`.
-    """
+    """Wraps a `note` of the agreement. `peers` is read only with a `GroupTerms`."""
 
     key: Digest
     number: Number
@@ -50,7 +48,7 @@ class AverageStep(Packed, frozen=True, tag="average"):
 
     @property
     def is_calling(self) -> bool:
-        """Whether the note says that its sender has a call, and so needs an answer."""
+        """Whether the note says that its sender has a call in progress, and needs an answer."""
         return isinstance(self.note, GroupTerms)
 
 
@@ -81,7 +79,7 @@ class AverageAgain(Packed, frozen=True, tag="average again"):
 
     @property
     def is_calling(self) -> bool:
-        """Always true: the sender has a call in progress, and needs an answer."""
+        """See `AverageStep.is_calling`."""
         return True
 
 
@@ -98,9 +96,7 @@ class AverageDiffers(Packed, frozen=True, tag="average differs"):
 
 
 class AverageOver(Packed, frozen=True, tag="average over"):
-    """Says that the receiver is too late for a mean. `number` is the number of the key's
-    last mean.
-    """
+    """Says that the receiver is too late for a mean. Here, `number` is that of the last mean."""
 
     key: Digest
     number: Number

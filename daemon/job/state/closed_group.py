@@ -37,9 +37,7 @@ OUTSIDE = Message(
 
 
 class ClosedGroup:
-    """A `Group` that behaves like the wrapped group `whole`, except while the job is a closed
-    study.
-    """
+    """A `Group` that behaves like the wrapped group `whole`, unless the job is a closed study."""
 
     def __init__(self, whole: Group, members_of: Callable[[Iterable[str]], frozenset[str]]) -> None:
         """`members_of` returns the ids of the members that stand for some sites."""
@@ -53,8 +51,7 @@ class ClosedGroup:
     def __getattr__(self, name: str) -> Any:
         return getattr(self.whole, name)
 
-    # `__getattr__` would forward the next three properties too. But it is slow, and a round reads
-    # them dozens of times.
+    # `__getattr__` is too slow for the next three: a round reads them dozens of times.
 
     @property
     def my_id(self) -> str:
@@ -76,7 +73,7 @@ class ClosedGroup:
 
     @property
     def members(self) -> MemberTable:
-        """The member table, in which only admitted members are marked as training."""
+        """The member table as the job sees it."""
         if not self._sites:
             return self.whole.members
         return _AdmittedLearners(self.whole.members, self.admits)
@@ -133,7 +130,6 @@ class _AdmittedLearners:
         return [Member(self._in_study(row.entry), row.state) for row in self._table.members()]
 
     def _in_study(self, entry: MemberEntry) -> MemberEntry:
-        """Return a member's entry, marked as not training if the member is outside the study."""
         if self._admits(entry.peer_id):
             return entry
         return msgspec.structs.replace(entry, learner=False, part=-1)

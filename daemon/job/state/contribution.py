@@ -50,11 +50,13 @@ class Tally(msgspec.Struct, kw_only=True):
     """
 
     format: int = FORMAT
-    # The number of rounds in which this peer took steps.
-    rounds: int = 0
+    rounds: int = 0  # in which this peer took steps
     last_round: int = 0  # the last round with steps
-    unmixed_rounds: int = 0  # how many of `rounds` were not exchanged with a partner
-    open_rounds: int = 0  # the newest unmixed rounds; the next exchange still counts for them
+    # A turn's rounds are first added to `unmixed_rounds`, and are *open*. If the turn's exchange
+    # has a partner, they are subtracted again. The next turn closes them: if round 5 has no partner
+    # and round 6 has one, then round 5 stays unmixed.
+    unmixed_rounds: int = 0
+    open_rounds: int = 0
     earlier_unmixed_rounds: int = 0  # the unmixed rounds of the runs that this run continues
     mixed_rounds: MixedRounds = {}  # only in the runs of scripts
     # The total duration of the rounds, and the Unix times at which training began and ended.
@@ -65,15 +67,14 @@ class Tally(msgspec.Struct, kw_only=True):
     records: int = 0
     held_out: int = 0
     data_digest: str = ""
-    loaded_digest: str = ""  # the hash of the data that a learner has loaded last
+    loaded_digest: str = ""  # of the data loaded last; the next steps make it `data_digest`
     # The ε of differential privacy; None without it.
     epsilon: float | None = None
     # The run whose model this run continues, or ''.
     continues: str = ""
     inherited: tuple[Contributor, ...] = ()
     gaps: tuple[str, ...] = ()
-    # Whether another member has received this peer's trained model.
-    is_shared: bool = False
+    is_shared: bool = False  # another member has received this peer's trained model
     has_received: bool = False  # other members' models are mixed into this peer's
     is_taken: bool = False  # their models have replaced this peer's since its last step
     is_left_out: bool = False  # `is_taken`, and none of this peer's steps had reached those models
@@ -153,9 +154,7 @@ class Contribution:
         self._held_out = 0  # the held-out records of the loaded data; `on_steps` enters them
 
     def begin_run(self, run: str) -> None:
-        """Load the stored tally of `run`. Called at the daemon's start, and when the run
-        changes.
-        """
+        """Load the stored tally of `run`, unless it is the current run already."""
         if run != self.run:
             self.run = run
             self.tally = read_tally(self._store, run)
@@ -184,7 +183,6 @@ class Contribution:
         provenance = read_kept(self._store, continues).provenance(continues)
         is_imported = earlier is not None and earlier.is_replaced
         parts = [] if is_imported else provenance.parts
-        # Keep only as many parts as fit into a statement.
         inherited_parts = parts[:MAX_SIGNED_SITES]
         while len(msgspec.json.encode(inherited_parts)) > MAX_INHERITED_BYTES:
             inherited_parts.pop()
@@ -194,8 +192,6 @@ class Contribution:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             tally.earlier_unmixed_rounds = unmixed_rounds
             tally.mixed_rounds = earlier.mixed_rounds  # a run that begins at round 1 drops them
-        # Record why the inherited parts may be incomplete: the earlier run has no tally, its model
-        # was imported, or parts were cut off above.
         new_gaps = []
         if earlier is None:
             new_gaps.append(OLDER)
@@ -216,9 +212,7 @@ class Contribution:
             self.tally.epsilon = epsilon
 
     def on_steps(self, number: int, records: int, *, span: int = 1) -> None:
-        """Count local training on `records` records, in `span` rounds that end with round
-        `number`.
-        """
+        """Count a turn on `records` records, whose `span` rounds end with round `number`."""
         if (tally := self.tally) is None:
             return
         tally.records = records
@@ -232,9 +226,6 @@ class Contribution:
         tally.is_replaced = False
         tally.ended_at = time.time()
         tally.began_at = tally.began_at or tally.ended_at
-        # Count only rounds that were not counted before. They count as unmixed until `on_round`
-        # reports an exchange. Only the rounds of this call stay open for that: if round 5 has
-        # no partner and round 6 has one, then round 5 stays unmixed.
         if number > tally.last_round:
             tally.open_rounds = min(span, number - tally.last_round)
             tally.rounds += tally.open_rounds
@@ -278,15 +269,13 @@ class Contribution:
         self._on_received(tally)
 
     def _on_received(self, tally: Tally) -> None:
-        """Note that others' training is in the model. If a neighbour signs no statements, the
-        provenance cannot name it, which is the gap OLDER.
-        """
         tally.has_received = True
+        # The provenance cannot name a neighbour that signs no statements.
         if OLDER not in tally.gaps and self._sees_older():
             self.add_gaps(OLDER)
 
     def on_imported(self) -> None:
-        """Note that the owner has replaced the model by a model from a file."""
+        """Note that the owner has imported a model. That is a gap, unless the run has ended."""
         if self.tally is not None:
             self.tally.is_replaced = self.tally.has_final_model
             self.add_gaps(IMPORTED)

@@ -2,17 +2,17 @@
 
 A blob is allowed by the name of its stream, a note by its class, and this peer's own notices by
 their topic. Every note passes `LocalPeer.send`, and every blob of a run `LocalJob.provide`. Both
-ask the `Gate`.
+ask the `Gate` two questions: whether the run allows this kind of message (`passes_note`,
+`passes_blob`), and whether this member may get it (`may_receive`, `may_fetch`).
 
 Rules kept here:
-- a stream, note or topic is forbidden unless it is in ANY_JOB, or the current run's way to exchange
-  models declares it. So a new stream, note or topic reaches no peer until a developer has decided
-  what it reveals;
+- a stream, note or topic is forbidden unless it is in ANY_JOB, or the current run's exchange
+  declares it. So a new one reaches no peer until a developer has decided what it reveals;
 - what a run declares is allowed only in that run, and not in an earlier run that is still ending;
 - other members' notices are passed on whatever their topic: they have left their authors already;
-- a `NoticePage` passes if each of its notices does. It must not contain this peer's own notices,
-  because the owner's log of sent messages would miss them. `notice_transfer` asks the gate for each
-  notice before it offers its id;
+- a batch of notices (`NoticePage`) passes if each of its notices does. It must not contain this
+  peer's own notices, because the owner's log of sent messages would miss them.
+  `notice_transfer` also asks the gate before it offers a notice's id;
 - in a closed study, messages about a run go only from site to site. Other members get only the job
   itself, and the leader's orders.
 """
@@ -84,11 +84,11 @@ class Gate:
         self._allowed = ANY_JOB + allowed
 
     def passes_blob(self, run: str, stream: str) -> bool:
-        """Whether a neighbour may fetch from this stream."""
+        """Whether `run` allows this stream."""
         return stream.partition(" ")[0] in self._allowed_in(run).streams
 
     def passes_note(self, note: Note, *, me: str) -> bool:
-        """Whether a neighbour may get this message from the peer with the id `me`."""
+        """Whether the note's run allows this kind of note. `me` is this peer's id."""
         allowed = self._allowed_in(getattr(note, "run", ""))
         if isinstance(note, Notice):
             return note.peer != me or note.topic in allowed.topics
@@ -103,9 +103,7 @@ class Gate:
         return stream == "columns" or self._is_recipient(peer)
 
     def may_receive(self, peer: str, note: Note) -> bool:
-        """Whether a member may get a message. Refused members are remembered for
-        `newly_admitted`.
-        """
+        """Whether a member may get a note. Refused members are remembered for `newly_admitted`."""
         if isinstance(note, NoticePage):
             return all(self.may_receive(peer, notice) for notice in note.notices if notice)
         if is_for_all_members(note):

@@ -1,7 +1,7 @@
 """The interface through which a job uses the overlay: members, links and the mixing graph.
 
 The first job uses `overlay.runtime.Overlay` directly as its `Group`. Each added job has one from
-`daemon.job.added_group`. `learners` lists the members that train the job.
+`daemon.job.added_group`.
 """
 
 from __future__ import annotations
@@ -61,11 +61,12 @@ class Graph(Protocol):
     def exact(self) -> Topology | None: ...
     # Return a member's partners in round `number`, with their weights.
     def mixing(self, peer: str, number: int) -> Row: ...
+    # Return the members that train the job.
     def learners(self) -> list[str]: ...
 
 
 class Group(Protocol):
-    """The members, links and mixing graph of a job."""
+    """One job's view of the overlay."""
 
     @property
     def my_id(self) -> str: ...
@@ -83,11 +84,9 @@ class Group(Protocol):
     def version_of(self, peer: str) -> int: ...
     # Return the peers that cannot link, because their release or this one is too old.
     def version_conflicts(self) -> tuple[VersionConflict, ...]: ...
-    # Return how many bytes were transferred so far.
     def traffic(self) -> Traffic: ...
     # The note is dropped if there is no link.
     def send_note(self, peer: str, body: bytes) -> None: ...
-    # Choose the job's mixing graph.
     def set_topology(self, choice: Choice) -> None: ...
     # Let only these members into the mixing graph. None lifts the limit.
     def limit_job(self, members: frozenset[str] | None) -> None: ...

@@ -2,9 +2,6 @@
 
 All tasks of the job share this state, and do not call each other when it changes. The writer calls
 `touch`, and each reader waits in a loop on `changed` or `news`, and then reads the state again.
-
-`LocalPeer` itself wakes these tasks, reports events, and sends notes to neighbours. Its other parts
-have their own modules.
 """
 
 from __future__ import annotations
@@ -56,9 +53,9 @@ from overlay.transfer.data_link import Blob
 log = logging.getLogger("gossipd.train")
 
 MAX_NAMED = 3  # members in a sentence
-# A background task reads all members, or all their notices, each time it wakes. In a network that
-# is larger than the largest secure sum, the task first sleeps to collect more changes, so that its
-# CPU use does not grow with the network.
+# A background task reads all members, or all their notices, each time it wakes. With more members
+# than this (the largest secure sum), `news` first sleeps to collect more changes, so that the
+# task's CPU use does not grow with the network.
 MAX_PROMPT_MEMBERS = 16
 GATHER_PER_MEMBER_S = 0.002  # a guess, far above the CPU time that these tasks need for one member
 MAX_GATHER_S = 1.0  # the upper limit of that sleep; it also delays an owner's commands
@@ -75,7 +72,7 @@ class ReservedSteps(dict[str, PrivateSteps]):
 
 
 class LocalPeer:
-    """One peer's state of training, for its neighbours and its owner."""
+    """Holds a job's shared state, wakes its tasks, reports events, and sends its notes."""
 
     claim_spread_s = 0.5  # the time until all peers know which part of the data this peer claims
 
@@ -94,20 +91,15 @@ class LocalPeer:
         self.overlay: Group = self.closed_group
         self.store = store
         self.events = events
-        # The neighbours that the owner has blocked.
         self.trust = Trust(store, self.report)
-        # What the neighbours have reported about their training.
         self.view = View(self.ignores, trio.current_time)
         self.progress = Progress()
-        # The state that the owner sees (training, paused, …), and its reason.
         self.status = StatusKeeper(
             self.progress,
             reword=lambda reason: with_job(reason, self.added_name),
             on_change=self._on_status,
         )
-        # `with local.doing(activity) as scope:` shows an activity in the status during the block.
         self.doing = self.status.doing
-        # The allowlist of the messages that may leave this peer.
         self.gate = Gate(self.is_recipient)
         self.trainers = Trainers(
             self.overlay,
@@ -116,7 +108,6 @@ class LocalPeer:
             progress=self.progress,
             members=lambda: self.members,
         )
-        # How many rounds, records and seconds this peer has contributed to the run's model.
         self.contribution = Contribution(store, self.trainers.has_older_neighbour)
         self.run_table = RunTable(store)  # the stored outcomes of this job's runs
         # The members that the owner accepts as partners in secure sums.
@@ -127,9 +118,9 @@ class LocalPeer:
         self.reserved_steps = reserved_steps
         # Callbacks that help to detect that this peer's disk was restored from a snapshot.
         self.timeline = timeline
-        # The neighbours that have *greeted* this peer since their link came up. A neighbour first
-        # returns this peer's own notices, and then sends its state, which is the greeting. Those
-        # notices may show that this peer was restored from an old snapshot.
+        # The neighbours that have greeted this peer since their link came up. Before its greeting,
+        # a neighbour returns this peer's own notices. These may show that this peer was restored
+        # from a snapshot, and has lost decisions of its owner. So metrics wait for the greeting.
         self.greeted_by: set[str] = set()
         # The name of an added job, or ''. Commands that are suggested to the owner need it as
         # --job.
@@ -144,7 +135,8 @@ class LocalPeer:
         # By member: the number of the experiment in which a first round has waited in vain for that
         # member's training script.
         self.waited_in_vain: dict[str, int] = {}
-        self.never_linked: set[str] = set()  # whose link the last run's start has missed
+        # The members for whose link the start of the last run has waited in vain.
+        self.never_linked: set[str] = set()
         self.sites = Sites(overlay, store, self.remember)  # which member stands for which site
         self.sizes = SiteSizes()  # the sites' numbers of training records
         self.notice_authors = 0  # how many members have notices in this job
@@ -158,7 +150,6 @@ class LocalPeer:
         self.sharing = MetricSharing(
             self.progress, send_to_neighbours=self._send_to_neighbours, report=self.report
         )
-        # The tasks that wait in `changed`, and those that wait in `news`.
         self._changed = trio.lowlevel.ParkingLot()
         self._news = trio.lowlevel.ParkingLot()
 
@@ -183,11 +174,7 @@ class LocalPeer:
         return self.sharing.min_records
 
     def is_recipient(self, peer: str) -> bool:
-        """Whether a neighbour may get messages about the current run.
-
-        In a closed study, both the neighbour and this peer must be sites, and the neighbour's
-        release must not be too old.
-        """
+        """Whether a neighbour may get messages about the current run."""
         group = self.closed_group
         if not group.is_closed:
             return True
@@ -207,8 +194,7 @@ class LocalPeer:
         """Wait for any change except the routine messages of a round.
 
         Background tasks use this in place of `changed`, which would wake them several times a
-        round. In a large network it returns a little later, so that one pass handles many
-        changes."""
+        round."""
         await self._news.park()
         if self.network_size > MAX_PROMPT_MEMBERS:
             await trio.sleep(min(self.network_size * GATHER_PER_MEMBER_S, MAX_GATHER_S))
@@ -230,12 +216,7 @@ class LocalPeer:
         self._changed.unpark_all()
 
     def name_of(self, peer: str) -> str:
-        """Return the name by which a member is shown to users and named in commands.
-
-        That is its site, or else the name that it has chosen. If it has no name, or another live
-        member has the same name (as machines cloned from one image do), it is the beginning of its
-        id.
-        """
+        """Return the name by which a member is shown to users and named in commands."""
         return self.sites.name_of(peer)
 
     def names_of(self, peers: Iterable[str]) -> str:
@@ -269,10 +250,8 @@ class LocalPeer:
         self.touch()
 
     def send(self, peer: str, note: Note) -> None:
-        """Send a note to a neighbour, or drop it if the neighbour may not have it.
-
-        Every note of the job leaves through this method. The caller is not told of a drop.
-        """
+        """Send a note, or drop it silently if the neighbour may not have it. Every note of the job
+        leaves through this method."""
         if not self._may_send(peer, note):
             return
         version = self.overlay.version_of(peer)
@@ -286,17 +265,13 @@ class LocalPeer:
         self.overlay.send_note(peer, body)
 
     def _may_send(self, peer: str, note: Note) -> bool:
-        """Whether a neighbour may get a note. Warns of a note that the current job never has."""
         # A blocked neighbour is not told which job this peer has.
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return False
-        # In a closed study, notes about the run go only to its sites.
         if not self.gate.may_receive(peer, note):
             return False
-        # The current run must allow this kind of note. A late note of an earlier run is normal, so
-        # it causes no warning.
         if not self.gate.passes_note(note, me=self.overlay.my_id):
-            if not self.gate.is_outdated(note):
+            if not self.gate.is_outdated(note):  # a late note of an earlier run is normal
                 kind = note.topic if isinstance(note, Notice) else type(note).__name__
                 log.warning("a message of the kind %s is not sent: the current job has none", kind)
             return False
@@ -304,28 +279,22 @@ class LocalPeer:
         # After the owner has declined the job or withdrawn from it, no metrics leave this peer.
         if me in self.progress.withdrawals and has_own_metrics(note, me):
             return False
-        # Metrics (`Shared`) go only to a neighbour that has greeted this peer; see `greeted_by`.
         return not isinstance(note, Shared) or peer in self.greeted_by
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
-        """Enter a blob that a member has fetched into the owner's log of sent messages.
-
-        A fetched model has the weights of that moment, so it may include steps of the round after
-        `blob.version`.
-        """
+        """Enter a blob that a member has fetched into the owner's log of sent messages."""
         # A stream's first word names the kind of blob.
         what = stream.partition(" ")[0]
         progress = self.progress
-        # For a model: the last round whose steps it may include.
+        # A fetched model has the weights of that moment, so it may include steps of the round after
+        # `blob.version`. `until` is the last such round.
         until = min(blob.version + 1, progress.position.rounds) if what == "model" else 0
         size = memoryview(blob.data).nbytes
         self.bytes_sent += size
         self.sent.add(peer, run, what, round=blob.version, size=size, until=until)
 
     def _record_note(self, peer: str, note: Note, size: int) -> None:
-        """Enter a message into the owner's log of sent messages, if it reveals something about the
-        model or the data.
-        """
+        """Enter a note into that log, if it reveals something about the model or the data."""
         progress = self.progress
         is_leader = not progress.leader_name  # the leader's name is '' if it is this peer
         what = revealed_by(note, self.overlay.my_id, is_leader=is_leader)

@@ -31,7 +31,8 @@ from overlay.wire.codec import Codec, Packed, since
 MAX_NOTE_BYTES = 48 * 1024
 MAX_VERSION = 2**53 - 1
 MAX_NOTICE = 32_768
-LENIENT = "~"  # before `TrainState.facts`: a different digest is tolerated in this run
+# A prefix of `TrainState.facts`: the run began before peers compared that digest, so it may differ.
+LENIENT = "~"
 # Each …_SINCE is the first protocol version with that feature.
 MERGES_SINCE = 15
 JOBS_SINCE = 17
@@ -119,9 +120,8 @@ class TrainState(Packed, frozen=True, tag="train"):
     The inputs:
     - `samples`: the rounded number of training records; 0 if it is not disclosed.
     - `facts`: a digest of what must be equal at all peers and is not in the job, such as the
-      meaning of the inputs; '' if there is nothing to compare. It begins with LENIENT in runs that
-      started before peers compared this digest.
-    - `meaning`: a script's entries of that kind, one by one (`learner.protocol.tensors`), or ''.
+      meaning of the inputs; '' if there is nothing to compare.
+    - `meaning`: a script's facts, listed one by one (`learner.protocol.tensors`), or ''.
     - `preparation`: the version of the sender's preparation; 0 while it is not known.
     - `depends_on_preparation`: whether another version would give other inputs; None if it is not
       sent.
@@ -174,12 +174,9 @@ class TrainState(Packed, frozen=True, tag="train"):
         return _STATE_BY_NAME[self.state]
 
     def fits(self, other: TrainState) -> bool:
-        """Whether the models of two peers can be mixed. They need the same layout, the same inputs,
-        and the same frozen weights.
-        """
+        """Whether the models of two peers can be mixed."""
         if _COMPARED(self) == _COMPARED(other):  # the usual case, asked for often in each round
             return True
-        # If either run is marked LENIENT, the digests in `facts` may differ.
         is_lenient = LENIENT in (self.facts[:1], other.facts[:1])
         has_same_inputs = (is_lenient or self.has_inputs_of(other)) and self.prepares_like(other)
         # AS_RELEASED is the `freezing` of runs that an earlier release began. They go on as they
@@ -194,7 +191,6 @@ class TrainState(Packed, frozen=True, tag="train"):
     def prepares_like(self, other: TrainState) -> bool:
         """Whether both peers preprocess their data alike: the versions are equal, or no difference
         in the inputs is known."""
-        # WHOLE and BY_RECORD are numbers of versions. 0 means that a version is not known yet.
         known_versions = {self.preparation, other.preparation} - {0}
         # Version WHOLE changed what a pretrained encoder reads. A state does not say whether the
         # job has such an encoder, so from that version on, both versions must be equal.
@@ -214,9 +210,8 @@ class TrainState(Packed, frozen=True, tag="train"):
         return not (differ and (self.depends_on_preparation or other.depends_on_preparation))
 
     def from_version(self, version: int) -> TrainState:
-        """Return this state with `preparation` and `freezing` filled in, if the sender's protocol
-        `version` is too old to send them. Such an old version has only one possible value for each
-        field.
+        """Fill in `preparation` and `freezing`, if the sender's protocol `version` is too old to
+        send them. Such a version has only one possible value for each.
         """
         if version >= PREPARATION_SINCE:
             return self
@@ -261,7 +256,7 @@ class Announce(Packed, frozen=True, tag="round"):
       this round.
     - `degree`: the sender's number of partners.
     - `epoch`: a digest of the set of participating peers.
-    - `around`: in a job that weights peers by their training records, the records of the sender and
+    - `around`: in a job that weights peers by their sizes, the sum of the sizes of the sender and
       its partners (`learner.job.sizes`).
     - `line_s`: the seconds that a message takes over the sender's internet connection; 0 if unknown
       (`exchange.line_speeds`).
@@ -269,7 +264,7 @@ class Announce(Packed, frozen=True, tag="round"):
       is idle (`learner.job.lags`).
     - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
     - `optimizer`, `damping`, `rate_share`, `distance`: how the sender scales its steps
-      (`learner.job.damping`).
+      (`learner.job.damping.Scaling`).
     """
 
     run: str
@@ -336,15 +331,16 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `rates`: the bytes per second at which each partner's messages arrive, by the beginning of the
       partner's id.
     - `follows_plan`: whether the sender's turns can have a span and an overlap.
-    - `copies`: without a joint model, the names of the model copies that the sender keeps,
-      including the copy of its own model.
+    - `copies`: without a joint model, the names of the public copies that the sender keeps, by
+      member, including its own.
     - `wants_copies`: whether the sender would send changes to such copies.
     - `lacks_kernels`: whether the sender cannot load numba, and so needs whole messages.
     - `partners`: the members that train with the sender, by the beginnings of their ids.
     - `refused`: those of them that may not fetch the joint state now (`learner.job.agreement`).
     - `unlinked`: the members to which the sender needs a link, and has none.
-    - `max_s`, `min_rate`: the slowest that the sender's recent turns allow any member to be
-      (`learner.job.member_state`).
+    - `max_s`, `min_rate`: the sender's longest recent turn, and its lowest bytes per second in a
+      turn. Members wait for each other, so a member that claims to be much slower than this is not
+      believed (`learner.job.member_state`).
     """
 
     run: str
@@ -383,9 +379,12 @@ HALF = 0.5
 
 class Have(Packed, frozen=True, tag="have"):
     """The sender has received the complete message of round `round` in a background exchange, for
-    which no round waits (`exchange.edges`). If `over` is set, the exchange has ended without a
-    result instead. `share` is the largest weight that the sender gives to the difference of the
-    messages."""
+    which no round waits (`exchange.edges`).
+
+    - `over`: the exchange has ended without a result instead.
+    - `share`: each peer moves its model by a fraction of the difference of the two messages. This
+      is the largest fraction that the sender accepts.
+    """
 
     run: str
     round: int
@@ -399,8 +398,8 @@ class Have(Packed, frozen=True, tag="have"):
 
 
 class Paired(Packed, frozen=True, tag="paired"):
-    """The sender averaged with the receiver's model in its round `round`. The receiver can now
-    fetch the opposite step. Only peers of protocol version 12 and 13 send it."""
+    """The sender moved its model towards the receiver's in its round `round`. The receiver can now
+    fetch the opposite move for its own model. Only protocol versions 12 and 13 send it."""
 
     run: str
     round: int

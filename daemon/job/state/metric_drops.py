@@ -38,7 +38,8 @@ class MetricDrop:
     - `round`: the round by which the metric had dropped.
     - `before`, `after`: its values before and after the drop.
     - `limit`: the value at which the metric counts as recovered.
-    - `regrouped_round`: the round in which this peer's partners changed shortly before, or 0.
+    - `regrouped_round`: the round in which this peer's partners changed, if that was shortly
+      before the drop and may explain it; otherwise 0.
     """
 
     name: str
@@ -54,9 +55,7 @@ class MetricDrop:
 
 
 def metrics_of(row: Mapping[str, Any]) -> dict[str, float]:
-    """Return the measured metrics in a round's stored result (`RoundResult.to_json`). The metric
-    that is easiest to interpret comes first.
-    """
+    """Return the measured metrics in a row of `RoundResult.to_json`, the clearest one first."""
     metrics = {
         ACCURACY: row.get("accuracy_after"),
         **(row.get("reported") or {}),
@@ -67,12 +66,11 @@ def metrics_of(row: Mapping[str, Any]) -> dict[str, float]:
 
 
 def collapse_warning(drops: Sequence[MetricDrop]) -> Message:
-    """Build the warning about the drop that is easiest to interpret. The message is empty if there
-    are no drops.
-    """
+    """Build the warning about one of the drops; an empty message if there are none."""
     if not drops:
         return NO_MESSAGE
-    # Prefer the accuracy, and use the training loss only if no other metric has dropped.
+    # Prefer drops that no change of partners explains. Of these, the accuracy is easiest to
+    # interpret, and the training loss hardest.
     drops = [drop for drop in drops if not drop.regrouped_round] or drops
     drop = min(drops, key=lambda drop: (drop.name == TRAINING_LOSS, drop.name != ACCURACY))
     verb = "fell" if drop.after < drop.before else "rose"

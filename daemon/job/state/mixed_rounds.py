@@ -1,12 +1,7 @@
 """In which rounds the members have mixed with whom, and who was split off from the others.
 
-Each member keeps ranges of rounds for each partner, and posts them at a run's end. Together they
-give the graph of every round. Members without a report, such as older releases, may have mixed with
-each other, so they cause no split.
-
-Beyond MAX_RANGES gaps with one partner, the number of missed rounds stays exact, but not their
-place. Gaps of different links may then coincide, so links that fail that often can count as a
-split.
+Each member keeps ranges of rounds for each partner, and posts this *report* at a run's end.
+Together the reports give the graph of every round.
 """
 
 from __future__ import annotations
@@ -18,19 +13,22 @@ from typing import Annotated
 
 import msgspec
 
-# Overflow rules, so that a report fits into a notice. With more ranges, the one after the shortest
-# gap moves over that gap, which keeps the number of rounds. A member with more partners posts no
-# report.
+# A report must fit into a notice. So with more ranges for one partner, the two closest are joined:
+# 1–3 and 6–8 become 1–6. That keeps the number of rounds, but not their place. Gaps of different
+# links may then coincide, so links that fail that often can look like a split.
 MAX_RANGES = 24
-MAX_PARTNERS = 48
+MAX_PARTNERS = 48  # a member with more partners posts no report
 
 Ranges = Annotated[list[tuple[int, int]], msgspec.Meta(max_length=MAX_RANGES)]  # first, last
 MixedRounds = dict[str, Ranges]  # by the beginning of the partner's id
-UNKNOWN = ""  # stands for all members without a report
+# Members without a report, such as older releases, may have mixed with each other. So that they
+# cause no split, the graph connects them all to this extra node.
+UNKNOWN = ""
 
 
 def add(mixed: MixedRounds, partners: Collection[str], *, first: int, last: int) -> None:
-    """Enter a turn. It replaces what is known of these and later rounds, if the run went back."""
+    """Enter the `partners` of a turn, which covers the rounds `first` to `last`."""
+    # If the run went back, forget what is known from round `first` on.
     for ranges in mixed.values():
         while ranges and ranges[-1][1] >= first:
             start, _ = ranges.pop()
@@ -56,6 +54,7 @@ def rounds_split_off(reports: Mapping[str, MixedRounds]) -> Counter[str]:
         for partner, ranges in mixed.items()
         for first, last in ranges
     ]
+    # Between two successive bounds, all rounds have the same graph.
     bounds = {bound for _, _, rounds in edges for bound in (rounds.start, rounds.stop)}
     counts = Counter[str]()
     for start, stop in pairwise(sorted(bounds)):

@@ -4,11 +4,12 @@ Each neighbour reports its `TrainState`, and announces each round. From these re
 this peer's partners, its peers to follow, and its donors.
 
 No tasks; the clock is an argument. Rules kept here:
-- each peer chooses its partners once per round and tells them. A message is mixed only if its
-  sender chose the receiver and did not continue without it, so on undirected graphs the mixing
-  matrix is symmetric wherever the messages of both directions arrived;
-- after a lost link, a neighbour's reports are valid for RETURN_S: the peers connect again at once,
-  and their transfers go on.
+- each peer chooses its partners once per round, and tells them. A message is mixed only if its
+  sender chose the receiver, and did not continue without it. So on an undirected graph, two peers
+  mix each other's messages or neither, unless a message is lost. That keeps the mixing matrix
+  symmetric;
+- after a lost link, a neighbour's reports stay valid for RETURN_S, so that the peers can connect
+  again and go on with their transfers.
 """
 
 from __future__ import annotations
@@ -33,11 +34,9 @@ from daemon.job.state.network_splits import leads
 from daemon.job.state.waiting import SILENT_S
 
 KEPT_ANNOUNCEMENTS = 4  # for each neighbour, the announcements of this many rounds are kept
-# How long a neighbour's reports stay valid after its link is lost, so that it can connect again. A
-# dial over a slow connection takes up to 3 s.
-RETURN_S = 5.0
-# The maximum number of earlier rounds that a neighbour can claim. This peer adds its own to them
-# and sends the sum on.
+RETURN_S = 5.0  # a dial over a slow connection takes up to 3 s
+# The most earlier rounds that a neighbour can claim. This peer adds its own rounds and sends the
+# sum on, which must stay below a note's limit of 2**53.
 MAX_EARLIER = 2**52
 
 
@@ -64,7 +63,6 @@ class Neighbour:
     slow: bool = False  # it finds the connection to this peer too slow for a round
     # When these reports expire; infinity while the link is up.
     valid_until: float = math.inf
-    # Its accuracy and loss, if it shares them.
     shared: Shared | None = None
     merging: MergeStep | None = None  # its last step in the merge
     conditions: Conditions | None = None  # its last ones, in a job with a plan
@@ -73,7 +71,7 @@ class Neighbour:
 
     @property
     def is_linked(self) -> bool:
-        """Whether its link is up, so that its reports do not expire."""
+        """Whether its link is up."""
         return self.valid_until == math.inf
 
     def is_in_run(self, run: str) -> bool:
@@ -139,7 +137,6 @@ class View:
         earlier reports invalid.
         """
         neighbour = self._reports.setdefault(peer, Neighbour())
-        # If the neighbour was away for too long, its old reports say nothing any more.
         if not self._is_valid(neighbour):
             neighbour = Neighbour()
             self._reports[peer] = neighbour
@@ -154,13 +151,11 @@ class View:
 
     def on_announce(self, peer: str, note: Announce, now: float = 0.0) -> bool:
         """Record a neighbour's announcement of a round. Returns False if it belongs to another run.
-        Raises DuplicateAnnouncement.
+        Raises DuplicateAnnouncement, except for one identical repetition over a new link.
         """
         neighbour = self._reports.setdefault(peer, Neighbour())
         if not neighbour.is_in_run(note.run):
             return False
-        # A round may be announced only once. The exception is one identical repetition over a new
-        # link.
         if neighbour.may_repeat and note == neighbour.announced.get(note.round):
             neighbour.may_repeat = False
             return True
@@ -195,17 +190,18 @@ class View:
         return None if neighbour is None else neighbour.conditions
 
     def skips_planned_round(self, peer: str, note: Announce) -> bool:
-        """Whether a neighbour announces a later round than the open one of its conditions."""
+        """Whether `note` skips a round for which the neighbour has sent its conditions, and which
+        it has neither announced nor completed."""
         planned = self.conditions(peer)
         if planned is None or planned.run != note.run or self.announced(peer, planned.round):
             return False
         return self.round_of(peer) < planned.round < note.round
 
     def on_missing(self, peer: str, number: int) -> None:
-        """Record that this peer completes round `number` without a partner's message."""
+        """If a partner's message of round `number` is missing because that partner has not chosen
+        this peer, remember that."""
         note = self.announced(peer, number)
         neighbour = self._valid_report(peer)
-        # The partner has not chosen this peer.
         if neighbour is not None and (note is None or note.pair == NOTHING):
             neighbour.unreturned_round = number
 
@@ -335,7 +331,6 @@ class View:
             if (neighbour := self._valid_report(peer)) is not None
             and max(neighbour.announced, default=0) == number
         ]
-        # With the longest time first, the middle entry is the time since a majority has announced.
         # Example: of 3 partners, two announced 5 s and 2 s ago. The result is 2 s.
         half = len(partners) // 2
         return sorted(since_s, reverse=True)[half] if len(since_s) > half else 0.0
@@ -379,9 +374,10 @@ class View:
     ) -> tuple[str, ...]:
         """Return the partners for the round after `own_state.round`.
 
-        They are the `linked` peers that train the same run with a compatible model, and are at most
-        `lead` rounds away (see `tolerated_lead`; infinity in async mode). `left_out` lists the
-        neighbours that this peer did not choose in its last round.
+        They are the `linked` peers that train the same run with a compatible model, and have
+        announced that round or are at most `lead` rounds away (see `tolerated_lead`; infinity in
+        async mode). `left_out` lists the neighbours that this peer did not choose in its last
+        round.
         """
         return tuple(
             peer
@@ -393,7 +389,7 @@ class View:
         )
 
     def finished(self, own_state: TrainState, linked: Iterable[str]) -> tuple[str, ...]:
-        """The `linked` peers that have finished the same run with the same layout."""
+        """The `linked` peers that have finished the same run with a compatible model."""
         return tuple(
             peer
             for peer in sorted(linked)
@@ -416,36 +412,29 @@ class View:
     def _takes_part(
         self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
     ) -> bool:
-        """Whether a neighbour can be a partner in this peer's next round: it has announced that
-        round, or it is training and at most `lead` rounds away.
-        """
         neighbour = self._reports[peer]
         assert neighbour.state is not None
         if own_state.round + 1 in neighbour.announced:
             return True
         if not neighbour.state.life.is_active or neighbour.merging is not None:
             return False
-        # This is negative if the neighbour is ahead of this peer.
         rounds_behind = own_state.round - neighbour.progress(own_state.run)
         last_announcement = neighbour.announced.get(max(neighbour.announced, default=0))
-        # One exception: the neighbour is just one round too far behind, and this peer has left it
-        # out, but its last announcement still chooses this peer (MIX).
+        # Take back a neighbour that is one round too far behind, but still chooses this peer. It
+        # does not see that it is behind, and will not jump. A common partner could keep the two at
+        # this distance for the rest of the run.
         if (
             was_left_out
             and rounds_behind == lead + 1
             and last_announcement is not None
             and last_announcement.pair == MIX
         ):
-            # The neighbour still chooses this peer, so it does not see that it is behind, and will
-            # not jump. A common partner can keep the two at this distance for the rest of the run.
             return True
         return abs(rounds_behind) <= lead
 
     def may_announce(self, peer: str, run: str, number: int) -> bool:
         """Whether a neighbour is still training in a round, and may yet announce it."""
         neighbour = self._valid_report(peer)
-        # No announcement will come if it is here already, or if the neighbour has gone on without
-        # this peer.
         if neighbour is None or number in neighbour.announced or number in neighbour.passed:
             return False
         state = neighbour.state
@@ -460,7 +449,6 @@ class View:
         for peer, neighbour in sorted(self._neighbours.items()):
             state = neighbour.state
             round = neighbour.progress(own_state.run)
-            # First skip the neighbours whose models this peer could not take.
             if state is None or state.run != own_state.run or not own_state.fits(state):
                 continue
             if not state.life.gives_model:
@@ -474,8 +462,7 @@ class View:
             is_ahead = round > own_state.round
             will_complete_round = is_ahead and neighbour.unreturned_round == own_state.round
             expected_round = round + 1 if will_complete_round else round
-            # `company` is the number of peers that train together with a peer. After a network
-            # split, the sizes of the two groups help to decide which group follows the other.
+            # `company` is the size of a peer's side of a network split.
             if leads(
                 expected_round,
                 state.company,
@@ -518,10 +505,8 @@ def _has_run_ahead_alone(state: TrainState) -> bool:
 def tolerated_lead(period: int) -> int:
     """How many rounds a neighbour may be ahead before this peer counts as left behind.
 
-    Neighbours that mix in every round are at most one round apart. If the mixing graph changes,
-    peers that are not neighbours in this round do not wait for each other. A lead below the number
-    of announcements that are kept does no harm.
-
-    `period` is the number of rounds after which the mixing graph repeats.
+    Partners wait for each other. If the graph changes from round to round, two neighbours may be
+    partners only once in a `period`, and so drift that many rounds apart. The lead must stay below
+    the number of announcements that are kept.
     """
     return min(period, KEPT_ANNOUNCEMENTS - 1)

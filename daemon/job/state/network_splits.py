@@ -3,7 +3,7 @@
 The groups of peers on both sides have trained on, so they may be in different rounds.
 
 Rules kept here and in `daemon.job.round.counter`:
-- a round counts as completed only if this peer had partners in it, or skipped a stalled partner, or
+- a round counts only if this peer had partners in it, or skipped a stalled partner, or
   a neighbour has completed that round. A peer that is cut off repeats its round, so it neither runs
   ahead of the others nor ends their job;
 - a peer that has never trained this job with others does not wait for them: all its rounds count;
@@ -26,8 +26,8 @@ SIZE_FACTOR = 1.3
 FAR_FRACTION = 0.05
 # On a sparse graph, fast and slow peers of one group are a few rounds apart. That is never far.
 MAX_NEAR_ROUNDS = 4
-# The size of a group is a moving average over about MEAN_S, or over several rounds if rounds are
-# long. So when two groups meet, each still knows how large it was during the split.
+# The size of a group is a moving average over about MEAN_S, in which one round weighs at most
+# MAX_ROUND_WEIGHT. So when two groups meet, each still knows how large it was during the split.
 MEAN_S = 60.0
 MAX_ROUND_WEIGHT = 0.3
 

@@ -95,7 +95,6 @@ class Scores(msgspec.Struct, frozen=True):
 
     - `shared_sha256`: the hash of the model's tensors that peers exchange.
     - `records`: the number of held-out records in the evaluation; 0 if it is not known.
-    - `metrics`: the values by the name of the metric.
     """
 
     shared_sha256: Annotated[str, msgspec.Meta(max_length=64)]
@@ -165,8 +164,7 @@ RELEASE = Codec(Program.encode, Program.decode)
 class FinalHashes:
     """Identifies the model with which a member ends a run."""
 
-    # The hash of the tensors that peers exchange.
-    shared_sha256: str
+    shared_sha256: str  # the hash of the tensors that peers exchange
     sha256: str  # the hash of all tensors, as in an exported model
     # The number of rounds in which the member took steps, with or without partners; 0 if it has
     # imported the model.
@@ -186,4 +184,5 @@ def _decode_end(text: str) -> FinalHashes | str:
     return text if match is None else FinalHashes(match[1], match[2], int(match[3]))
 
 
+# A text that has no hashes, such as MERGING, stays as it is.
 HASHES_OR_WORD: Codec[FinalHashes | str] = Codec(_encode_end, _decode_end)

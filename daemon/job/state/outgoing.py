@@ -37,7 +37,7 @@ def train_state_of(progress: Progress) -> TrainState:
             trained=position.earlier,
             freezing=progress.model.freezing,
         )
-    stall = progress.health.stall  # None unless training makes no progress
+    stall = progress.health.stall
     # After a network split, peers may jump back to the round of a larger group. A peer that is
     # behind after a stall or a pause reports a group of one, so that the others do not follow it.
     group_size = position.group_size
@@ -75,8 +75,7 @@ def has_own_metrics(note: Note, me: str) -> bool:
 
 
 def revealed_by(note: Note, me: str, *, is_leader: bool) -> str | None:
-    """Return the word under which the log of what was sent lists a note; None if the note reveals
-    nothing about the model or the data."""
+    """Return the word under which `SentLog` lists a note; None if the note reveals nothing."""
     match note:
         case Shared():
             return "metrics"

@@ -1,8 +1,8 @@
 """`Progress`: how far one job has got at this peer, and what is wrong with it.
 
 The control API, the exported metrics and the state messages to neighbours all read it. It consists
-of small dataclasses. Each field is written by only one module, which the docstring of its class
-names.
+of small dataclasses. Each field is written by only one module of `daemon.job`, which the docstring
+of its class names.
 """
 
 from __future__ import annotations
@@ -106,7 +106,7 @@ class LoadedModel:
 class LoadedData:
     """The data that the learner has loaded. Written by `configuration`, and `samples` by `work`."""
 
-    samples: int = 0  # The number of training records. A script can change it in any round.
+    samples: int = 0  # training records; a script can change their number in any round
     # The number of held-out groups of records; 0 if it is not known.
     held_out: int = 0
     notes: tuple[str, ...] = ()  # remarks about the data, for the owner
@@ -162,7 +162,7 @@ class Results:
     last: ModelFigures | None = None  # round and metrics of the last model (`status_metrics`)
     not_chosen: str = ""  # why no best model is chosen at this peer, '' if one is
     # Set after the last round: how many models this peer has exchanged in the merge, and whether
-    # all peers then had the same model. The status compares the models again.
+    # all peers had the same model at that time.
     merged: MergeState | None = None
 
 
@@ -185,13 +185,13 @@ class Health:
     worse: Message = NO_MESSAGE  # how much the model has got worse
     # The sudden drops of metrics that show a collapse; None before a model is loaded.
     drops: tuple[MetricDrop, ...] | None = None
-    # The next three fields are judged by this site's own records. The properties of `Progress`
-    # without `own_` also consider the study's evaluation on all sites.
+    # The `own_` fields are judged by this site's own records. `Progress.warnings`, `standing` and
+    # `shortfall` also consider the study's evaluation on all sites.
     own_warnings: list[Message] = field(default_factory=list)
     own_standing: Standing = ""
     # The *shortfall*: why the model does not clearly beat the constant answer; empty if it does.
     own_shortfall: Message = NO_MESSAGE
-    is_harmed: bool = False  # whether dead units or mixing explain the shortfall
+    is_harmed: bool = False  # whether dead neurons or the mixing explain the shortfall
     failing: Message = NO_MESSAGE  # set while the learner fails repeatedly
 
 
@@ -200,7 +200,7 @@ class Ending:
     """When the run ends. Written by `early_end`, `work` and `conclusion`."""
 
     # Early stopping. Both rounds are 0 while there is no such round.
-    ends_at: int = 0  # the round in which this peer would end early, or `early_end.ABSTAINS`
+    ends_at: int = 0  # the last round that this peer proposes, or `notice_values.ABSTAINS`
     last_round: int = 0  # the round in which all peers end early, once they have agreed
     patience_off: str = ""  # why `training.patience` does not count here, '' if it does
     has_script_ended: bool = False
@@ -219,20 +219,19 @@ class Checkpoint:
 class Progress:
     """The state of one job at this peer. Accuracies are fractions, times are in seconds."""
 
-    run: str = ""  # the name of the job's run
-    leader_name: str = ""  # the leader's name, '' if this peer is the leader
+    run: str = ""  # the id of the job's current version
+    leader_name: str = ""  # '' if this peer is the leader
     status: Status = field(default_factory=lambda: Status(State.IDLE))  # see `daemon.job.life`
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
     ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
-    # The members that have declined or withdrawn, this peer included, with the kind of each.
+    # By member, including this peer: a code that says whether it has declined or withdrawn.
     withdrawals: dict[str, str] = field(default_factory=dict)
 
     # Each new learner sets these.
     learner_pid: int | None = None
     is_ready: bool = False  # whether it has loaded its data and model
     part: int | None = None  # the index of this peer's part of the data set
-    # Whether the job uses differential privacy. Then no peer gets even a rounded number of samples.
-    is_private: bool = False
+    is_private: bool = False  # whether the job uses differential privacy
 
     # Each new run replaces these.
     start: Start = field(default_factory=Start)
@@ -313,7 +312,7 @@ class Progress:
         return (self.position.rounds - self.position.round) * self.results.pace_s
 
     def to_json(self) -> OwnProgress:
-        """The metrics as returned by the control API, where parts are numbered from 1."""
+        """Return the progress as the control API has it. There, parts are numbered from 1."""
         metrics = {name: self.results.metrics.get(name) for name in IN_STATUS}
         return {
             "state": self.state.value,

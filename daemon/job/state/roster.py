@@ -39,8 +39,7 @@ class Standing(enum.StrEnum):
 class Site:
     """One site of a roster.
 
-    - `state`: whether the site is ready, or why not.
-    - `detail`: more about that state; empty if nothing more is known.
+    - `detail`: more about its `state`, or an empty message.
     - `peer`: the id of the site's member; None while no member is known.
     - `expected`: true if this version of the job does not begin without the site.
     """

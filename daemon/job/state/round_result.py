@@ -28,11 +28,9 @@ class RoundResult:
     mixed: int | None = None  # how many models of other peers were mixed in
     missing: int | None = None  # partners whose messages did not arrive in time
     slow: int | None = None  # partners whose connections are too slow for a round
-    # The time spent waiting for the partners' messages.
-    wait_s: float | None = None
-    # The mixing weight of this peer's own model.
+    wait_s: float | None = None  # for the partners' messages
+    # The mixing weights of this peer's own model, and of the others by peer id.
     own_weight: float | None = None
-    # The mixing weights of the other models, by peer id.
     weights: Mapping[str, float] | None = None
     staleness: float | None = None  # async: the mean age of the mixed messages, in rounds
     loss: float | None = None  # the loss of the training steps
@@ -40,35 +38,32 @@ class RoundResult:
     accuracy_after: float | None = None
     test_loss: float | None = None
     reported: Mapping[str, float] | None = None  # the task's other metrics, or a script's
-    # The held-out records are split into two halves. `choosing` has the metrics on the half that
-    # selects the best model, and `reporting` the metrics on the other half. Each has the accuracy,
-    # the loss, the metric `training.best_by`, and the number of `groups` of records. With too few
-    # records to split, `choosing` is empty and `reporting` covers all records. Both are None if a
-    # script reports only numbers.
+    # For the choosing and the reporting half: the accuracy, the loss, the metric
+    # `training.best_by`, and the number of `groups` of records. With too few records to split,
+    # `choosing` is empty and `reporting` covers all. Both are None if a script reports only
+    # numbers, and not the model's outputs.
     choosing: Mapping[str, float | None] | None = None
     reporting: Mapping[str, float | None] | None = None
     consensus_distance: float | None = None  # how far this model is from its partners' models
     change: float | None = None  # the relative change of the model
     dropped: int | None = None  # how many models the robust rule rejected
-    exchanged: list[str] | None = None  # the peers of completed exchanges over several rounds
-    # In the result of the merge, how many models were exchanged. Other rounds store it as null,
-    # because the key tells which release trained a run (`daemon.job.training.preparation`).
+    exchanged: list[str] | None = None  # the peers whose background exchanges have ended
+    # In the result of the merge, how many models were exchanged. Other rounds must store the key
+    # too, as null: `daemon.job.training.preparation` recognizes old releases by its absence.
     merged: int | None = None
     spectral_gap: float | None = None  # of the mixing matrix, 0 to 1; larger mixes faster
     # The durations of local training, of mixing, and of the whole round.
     local_s: float | None = None
     mix_s: float | None = None
     round_s: float | None = None
-    # For rounds of fixed duration (`training.round_s`): the steps taken, the number of steps that
-    # they count as, and the factor by which their update was scaled for that.
+    # Only in rounds by the clock. `step_scale` has scaled the update to the effective steps.
     steps: int | None = None
     effective_steps: int | None = None
     step_scale: float | None = None
     bytes_sent: int | None = None  # of this job's messages and models
     bytes_received: int | None = None
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
-    # The plan of the exchange; None if the exchange was as without a plan.
-    plan: ExchangePlan | None = None
+    plan: ExchangePlan | None = None  # None for an ordinary exchange
     step_factor: float | None = None  # by which `scaffold` has shortened the steps
     exchange_round: int | None = None  # for a round within a turn: the turn's last round
 
@@ -77,7 +72,7 @@ class RoundResult:
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
-    sits_out: bool = False  # see `learner.job.agreement`
+    sits_out: bool = False  # it lacks the holders' joint model, so it has exchanged nothing
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
 
@@ -88,9 +83,7 @@ class RoundResult:
 
     @property
     def scores(self) -> Scores | None:
-        """The metrics computed from the model's outputs; None if the round has no such
-        evaluation.
-        """
+        """The metrics computed from the model's outputs, if the round has such an evaluation."""
         return None if self.evaluation is None else self.evaluation.scores
 
     @property
@@ -118,7 +111,7 @@ class RoundResult:
     def to_json(self) -> dict[str, Any]:
         """The metrics as they are stored and reported, without the number of the round."""
         # Every round sets `neighbours`, and the merge copies it from the last round (`after`). So
-        # it is None only at a peer that has joined during the merge.
+        # it is None only at a peer that has joined during the merge, and has no other metrics.
         is_merge_only = self.is_merge and self.neighbours is None
         keys = OF_MERGE if is_merge_only else STORED
         row = dict(zip(keys, attrgetter(*keys)(self), strict=True))
@@ -172,7 +165,6 @@ class RoundResult:
         def metrics_on(part: str) -> dict[str, float | None]:
             """Return the metrics on a part of the records: "all", "choosing" or "reporting"."""
             metrics: Mapping[str, float] = getattr(scores, part)
-            # The number of groups in the part, and then the number of groups in each class.
             groups, *class_counts = scores.counts[part]
             # A single class count means survival data: all metrics rest on the groups with an
             # event.
@@ -224,7 +216,7 @@ SPARSE = (
 IN_STATUS = tuple(
     key for key in STORED if key not in (*SPARSE, "exchanged", "merged", "local_s", "mix_s")
 )
-# What the merge measures. The row of a peer that joined during the merge has no other keys.
+# What the merge measures.
 OF_MERGE = (
     "accuracy_before",
     "accuracy_after",

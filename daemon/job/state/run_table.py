@@ -43,7 +43,7 @@ class Readable(Protocol):
 
 
 class Row(msgspec.Struct):
-    """One run. It is small, because all rows are written again when one is added."""
+    """One run. Keep it small: all rows are written again when one is added."""
 
     versions: list[str]  # the ids of the job's versions that have trained it, the oldest first
     identity: str  # see `identity_of`
@@ -76,12 +76,10 @@ class Outcome(msgspec.Struct, kw_only=True):
     last: Figures  # the final model's evaluation; {} without one
     is_of_earlier_model: bool = False  # the script's evaluation has not seen the final model
     model_sha256: str = ""  # the hash of the model with which the run first ended
-    # The final model, which may have replaced that first model: the hash of all its tensors, the
-    # hash of the values that peers exchange, and the index ranges of these values in the flat
-    # parameter vector.
-    final_sha256: str = ""
-    shared_sha256: str = ""
-    shared_ranges: tuple[tuple[int, int], ...] = ()
+    # The final model. It differs from that first one if another model has replaced it since.
+    final_sha256: str = ""  # the hash of all its tensors
+    shared_sha256: str = ""  # the hash of the values that peers exchange
+    shared_ranges: tuple[tuple[int, int], ...] = ()  # where these values lie in the flat vector
     is_saved: bool = True  # whether its checkpoint was written
     # The number of held-out groups of records behind `last`, followed by the number in each class.
     counts: tuple[int, ...] = ()
@@ -126,7 +124,7 @@ class Outcome(msgspec.Struct, kw_only=True):
 
 
 class RunTable:
-    """Reads and writes the table, and keeps values in memory while they cannot be written."""
+    """Reads and writes the table."""
 
     def __init__(self, store: JobStore) -> None:
         self._store = store
@@ -146,7 +144,7 @@ class RunTable:
                 self._unwritten = {}
 
     def outcome_of(self, version: str) -> Outcome | None:
-        """Read how a version has ended; None if it has not ended, or has no row."""
+        """Call the function `outcome_of` on this table."""
         return outcome_of(self, version)
 
     def final_outcome_of(self, version: str) -> Outcome | None:

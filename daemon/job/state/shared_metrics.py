@@ -44,8 +44,7 @@ class MetricSharing:
         self._progress.results.not_shared.clear()
 
     def share(self, held_out: int, trained_on: int) -> None:
-        """Send this peer's latest accuracy and training loss to the neighbours, as far as the owner
-        allows it.
+        """Send the newest metrics, unless the owner forbids it or they were sent just now.
 
         `held_out` is the number of held-out groups behind the accuracy. `trained_on` is the number
         of records that the last round trained on. For both, 0 means that the number is not known.
@@ -59,8 +58,8 @@ class MetricSharing:
         # only a lower bound, so it is used only if it reaches the threshold.
         if not held_out and results.counted >= self.min_records:
             held_out = results.counted
-        # The groups of the training records are not counted. If the held-out groups are few, the
-        # training groups are taken to be as few.
+        # `trained_on` counts records, and several may form one group. The number of these groups is
+        # not known, so assume that there are no more than in the held-out data.
         training_groups = min(trained_on, held_out or trained_on)
         accuracy = self._shareable("accuracy", results.metrics.get("accuracy_after"), held_out)
         loss = self._shareable(TRAINING_LOSS, results.metrics.get("loss"), training_groups)

@@ -1,12 +1,12 @@
 """Each site's number of training records, and the mixing weights that follow from them.
 
 Here, every member that trains counts as a site. `daemon.job.posting.sizes` collects the numbers, in
-jobs that need them. A `Row` is this peer's row of the mixing matrix, before they are considered.
+jobs that need them. A `row` has the weights that the graph itself gives this peer's partners.
 
-Peer i has n_i records, and v_i (`around`) is the sum over i and its partners. It gives partner j
-the weight n_j / max(v_i, v_j), and keeps the rest. These Metropolis–Hastings weights preserve the
-average of all models, weighted by records. On a complete graph, they are FedAvg's weights.
-`learner.job.sizes` has the formula for a graph that has its own weights.
+Peer i has n_i records, and v_i is the sum of these numbers over i and its partners. It gives
+partner j the weight n_j / max(v_i, v_j), and keeps the rest. These Metropolis–Hastings weights
+preserve the average of all models, weighted by records. On a complete graph, they are FedAvg's
+weights. `learner.job.sizes` has the formula for a graph that has its own weights.
 """
 
 from __future__ import annotations
@@ -24,7 +24,8 @@ class SiteSizes:
 
     - `me`: this peer's id.
     - `claims`: the number that each site has announced, by peer id, including this peer.
-    - `counted`: how many of these records count for the weights (`learner.job.sizes`).
+    - `counted`: the numbers that the weights use. They can differ from the claims, as when a robust
+      rule cuts the largest ones (`learner.job.sizes.counted`).
 
     Both mappings are empty if the job shares no numbers. A partner without a valid claim counts as
     one record.
@@ -53,17 +54,14 @@ class SiteSizes:
         return self.of(peer) / self.own
 
     def around(self, partners: Iterable[str], row: Row) -> float:
-        """Return the number of records in this peer's neighbourhood: at this peer and its partners
-        (`records_around`).
-        """
+        """Return this peer's v_i, which it announces to its partners."""
         return records_around(self.own, {peer: self.of(peer) for peer in partners}, row)
 
     def weights(
         self, partners: Iterable[str], row: Row, around: Mapping[str, float]
     ) -> tuple[float, dict[str, float]]:
         """Return this peer's own mixing weight, and the weight of each partner whose message
-        arrived. `around` has the result of the method `around` that each of these partners
-        announced.
+        arrived. `around` has the v_j that each of these partners has announced.
         """
         sizes = {peer: self.of(peer) for peer in partners}
         weights = weights_by_records(self.own, sizes, row, around)

@@ -37,7 +37,6 @@ class Sites:
     ) -> None:
         self._overlay = overlay
         self._store = store
-        # Writes values to the store.
         self._remember = remember
         # The ids of each site's members. An empty list means that the site's member was revoked.
         self._members_by_site: dict[str, list[str]] = {}
@@ -46,7 +45,7 @@ class Sites:
         self._names = Counter[str]()  # how many live members have each name
         # The version of the member table at the last `follow`.
         self._table_version = NOT_LOADED
-        # The names of all sites that studies have listed so far, in lower case.
+        # The names of all sites seen so far, in studies or in certificates, in lower case.
         self.listed: set[str] = set()
         # Reported by the issuers: until when each site's ticket is valid (Unix time), and which
         # sites have used their tickets.
@@ -76,8 +75,7 @@ class Sites:
         table = self._overlay.members
         if table.me.chain:  # the network has certificates
             return list(self._members_by_site.get(site, ()))
-        # Without certificates, the members that have the site's name stand for it: the live ones,
-        # or else one that is away.
+        # Take the live members with the site's name, or else one that is away.
         ids_with_name = [row.entry.peer_id for row in table.members() if row.entry.name == site]
         return [*filter(table.is_live, ids_with_name)] or ids_with_name[:1]
 
@@ -101,7 +99,7 @@ class Sites:
 
     def name_of(self, peer: str) -> str:
         """Return the name to show for a member: `name_in`, or its short id if that name is empty or
-        ambiguous.
+        ambiguous. Machines that were cloned from one image have the same name.
         """
         table = self._overlay.members
         site = self.of(peer)
@@ -109,7 +107,6 @@ class Sites:
         if site:
             # The site's name is ambiguous if another member stands for that site.
             return site if self._members_by_site.get(site) in ([peer], []) else short(peer)
-        # A chosen name is ambiguous if another live member has it too.
         own_count = 1 if table.is_live(peer) else 0
         is_ambiguous = self._names[name] > own_count
         return short(peer) if not name or is_ambiguous else name
@@ -158,8 +155,6 @@ class Sites:
             self._former = json.loads(self._store.get(FORMER, "{}"))
         self._table_version = table.version
         self._names = Counter(entry.name for entry in table.live())
-        # Take the sites from the members' certificates, and keep the remembered site of each other
-        # member, such as one that the table has forgotten.
         entries = (row.entry for row in table.members())
         certified = {entry.peer_id: site for entry in entries if (site := site_of(entry.chain))}
         remembered = {
@@ -168,9 +163,7 @@ class Sites:
         self._keep(certified | remembered)
 
     def _keep(self, claims: dict[str, str]) -> None:
-        """Store the site of each member in `claims`, after replacing changed keys by the new ids,
-        and dropping revoked members.
-        """
+        """Apply the revocations to `claims`, the site of each member, and store the result."""
         # Begin with the sites whose member was revoked, so that `is_excluded` stays true for them.
         by_site: dict[str, list[str]] = {
             site: [] for site, ids in self._members_by_site.items() if not ids
@@ -182,7 +175,6 @@ class Sites:
             # The new id inherits the site, unless it is certified for another site.
             keeps_site = current_id and claims.get(current_id, site) == site
             by_site[site] = sorted({*members, current_id}) if keeps_site else members
-        # Forget the oldest sites beyond MAX_KNOWN.
         by_site = dict([*by_site.items()][-MAX_KNOWN:])
         self.listed.update(site.casefold() for site in by_site)
         if by_site != self._members_by_site:
@@ -195,5 +187,4 @@ class Sites:
             self._remember({STORED: json.dumps(by_site), FORMER: json.dumps(self._former)})
 
     def _by_member(self) -> dict[str, str]:
-        """Return the site of each member, by inverting `_members_by_site`."""
         return {peer: site for site, members in self._members_by_site.items() for peer in members}

@@ -15,12 +15,11 @@ activity by opening nested *scopes*:
 
     with local.doing(LAUNCHING) as stage:
         ...
-        stage.change(TRAINING)            # one activity after another, with nothing between them
+        stage.change(TRAINING)            # the outer activity does not show in between
 
 The outermost scope lasts as long as a learner, and is called its *stage*.
 
 Rules kept here:
-- the innermost scope that has an activity counts;
 - a scope that ends by an error or a cancellation publishes nothing. The learner is about to end,
   and clients must not see the outer activities pass by;
 - a failure is forgotten once another status has replaced it;
@@ -41,9 +40,7 @@ NEW_JOB = Status(State.IDLE, Message("a new job has arrived"))
 
 
 class Scope:
-    """The activity of one block of code. If `activity` is None, the activity of the outer scope is
-    shown.
-    """
+    """The activity of one block of code; None if the block has none of its own."""
 
     def __init__(self, activity: Activity | None, on_change: Callable[[], None]) -> None:
         self.activity = activity
@@ -58,9 +55,7 @@ class Scope:
             self._on_change()
 
     def hold(self, pause: str) -> None:
-        """Show the state as paused, until the next `change` or the end of the scope. `pause` says
-        who has paused ("by …").
-        """
+        """Show a `pause`, such as "by this peer's owner", until `change` or the scope's end."""
         self.pause = pause
         self._on_change()
 
@@ -85,9 +80,7 @@ class StatusKeeper:
         self._never_runs = False
 
     def never_runs(self, status: Status) -> None:
-        """Set `status` for all runs, because this process starts no learner. No event is
-        reported.
-        """
+        """Set `status` for all runs, without an event, because this process starts no learner."""
         self._never_runs = True
         self._obstacle = status
         self._progress.status = status
@@ -124,7 +117,6 @@ class StatusKeeper:
         self._update()
 
     def _update(self) -> None:
-        """Compute the status from the inputs, and publish it if it has changed."""
         pause, activity = self._innermost()
         status = status_of(self._obstacle, self._failure, pause, activity)
         if status is None:
@@ -138,7 +130,7 @@ class StatusKeeper:
             self._on_change(before, status)
 
     def _innermost(self) -> tuple[str, Activity | None]:
-        """Return the pause and the activity that count."""
+        """Return the pause and the activity of the innermost scope that has either."""
         for scope in reversed(self._scopes):
             if scope.pause or scope.activity is not None:
                 return scope.pause, scope.activity

@@ -48,7 +48,8 @@ class Ready(Packed, frozen=True):
 
     - `key`: the member's new public key.
     - `weight`: its weight in the mean.
-    - `exponents`: the exponents of powers of two that bound its values.
+    - `exponents`: one for each kind of value, such as weights or buffers. These values are below
+      2**exponent in magnitude.
     - `counts`: false if the update has only zeros.
     """
 
@@ -72,12 +73,12 @@ class GroupTerms(Packed, frozen=True, tag="terms"):
     """The sender's conditions for a group.
 
     - `session`: a random number, which changes when the sender's training process restarts.
-    - `hears`: the members that the sender hears from, including itself.
+    - `hears`: the members whose notes keep arriving at the sender, and the sender itself.
     - `approved`: the members in `hears` that the sender's owner has approved.
     - `sit_out`: the members in `hears` that the sender wants to leave out of the sum.
     - `smallest`: the minimum number of approved members in a group.
-    - `whole`: normally 0. Otherwise it is the number of the sender's approved members, and the
-      sender accepts only the group that has all of them.
+    - `whole`: normally 0. If the sender's update repeats, it accepts only the group of all its
+      approved members, and this is their number.
     """
 
     run: str
@@ -107,7 +108,7 @@ class SumState(Packed, frozen=True, tag="standing"):
     - `sum_digest`: a digest of these ids, their `Ready` values and the joint model; '' until the
       sender has them all.
     - `has_masked`: whether the sender has masked its update for that sum.
-    - `summed`: the sum digest of the last sum that it completed. It still serves its slice of it.
+    - `summed`: the `sum_digest` of its last complete sum, whose slice it still serves.
     """
 
     run: str

@@ -5,11 +5,12 @@ transfers, and this peer's other work, such as averaging and evaluating.
 
 Rules kept here:
 - if training steps go on while a transfer is awaited, that time counts as steps, not as waiting;
-- a bottleneck is reported only if steps take less than LOW_FRACTION of the time, and if the time
-  outside of steps (the *lost* time) is long enough to matter. A small model on one machine spends
-  most of each round outside of steps, but its rounds take only milliseconds;
-- while the run goes on, fewer than MIN_SLOW slow exchanges in a row are not reported, because a
-  plan needs a few rounds to adapt.
+- an exchange is *slow* if steps take less than LOW_FRACTION of its round, and the rest (the *lost*
+  time) is long enough to matter. A small model on one machine spends most of each round outside of
+  steps, but its rounds take only milliseconds;
+- a bottleneck is reported only if slow exchanges are usual: a plan needs a few rounds to adapt, and
+  no advice helps against a single repair or absence. During the run, the last MIN_SLOW exchanges
+  must be slow; after it, half of all.
 """
 
 from __future__ import annotations
@@ -27,7 +28,6 @@ LOW_FRACTION = 0.5
 MIN_LOST_S = 10.0
 MIN_LOST_EACH_S = 0.1
 KEPT = 20  # the number of recent exchanges that are kept
-# During a run, this many successive exchanges must be slow before a bottleneck is reported.
 MIN_SLOW = 3
 
 
@@ -44,10 +44,7 @@ class Times:
     """Times and bytes, added up over some exchanges.
 
     - `exchanges`, `rounds`: how many exchanges, and how many rounds they cover.
-    - `total_s`: their whole duration.
-    - `steps_s`: the time in training steps.
-    - `partners_s`: the time spent waiting for other peers' training.
-    - `transfers_s`: the time spent waiting for transfers.
+    - `steps_s`, `partners_s`, `transfers_s`: the first three parts of `total_s`.
     """
 
     exchanges: int = 0
@@ -111,11 +108,10 @@ class TimeUse:
 
     @property
     def usual_plan(self) -> ExchangePlan | None:
-        """The typical plan: the median of the last KEPT plans; None if there was no plan.
+        """The median of the recent plans, which ignores unusual ones, such as a run's last.
 
-        The median ignores single exchanges with an unusual plan, such as the last exchange of a
-        run. Plans are ordered by their rounds per exchange, then by their overlap, then by the bits
-        per value.
+        It is the last exchange's `plan` if there are none, or if a member cannot load numba and so
+        prevents compression.
         """
         plans = sorted(
             filter(None, self._plans),
@@ -124,19 +120,15 @@ class TimeUse:
         return plans[len(plans) // 2] if plans and not self.without_kernels else self.plan
 
     def add(self, result: RoundResult, *, partners_s: float, is_idle: bool) -> None:
-        """Add a round's times. `partners_s` is how long it waited for other peers' training.
-        `is_idle` is true if this peer's training script has ended; such a round counts no lost
-        time.
+        """Add a round, which waited `partners_s` for other peers' training. The merge, and a round
+        after the end of this peer's script (`is_idle`), add their bytes but no times.
         """
         times = Times(bytes_sent=result.bytes_sent or 0, bytes_received=result.bytes_received or 0)
-        # Of the merge, only the bytes count.
         if not result.is_merge:
             self._plans.append(result.plan)
             self.plan = result.plan
             self.slow_peers = result.slow_peers
         if not result.is_merge and not is_idle:
-            # Split the wait in which no steps ran into two parts: the wait for the partners'
-            # training, and the rest, which is the wait for transfers.
             waited_s = result.lost_wait_s
             lost_to_partners_s = min(waited_s, partners_s)
             times += Times(
@@ -154,16 +146,13 @@ class TimeUse:
         self.whole += times
 
     def judged(self, *, is_over: bool) -> Times:
-        """Return the times to report: the sum of the recent exchanges or, if the run is over, of
-        the whole run.
-        """
+        """Return the times to report: the recent ones, or the whole run's once it is over."""
         return self.whole if is_over else sum(self._recent, Times())
 
     def limit(self, *, is_over: bool) -> Limit | None:
         """Return what limits the `judged` rounds, if that is worth an owner's attention."""
         if self.whole.lost_s < MIN_LOST_S:
             return None
-        # A single repair or absence can take most of the time, and yet no advice would help.
         if is_over:
             is_usual = 2 * self._slow_exchanges >= self.whole.exchanges
         else:

@@ -23,12 +23,10 @@ U = TypeVar("U")
 class Topic(Generic[T]):
     """A topic of notices.
 
-    - `codec`: converts the topic's values to and from text.
     - `is_stored`: its notices survive a restart.
     - `reveals_metrics`: its notices have metrics of a peer's model or data, so they are entered
       into the owner's log of sent messages.
-    - `needs_exchange`: its notices may be sent only in a run whose way of exchanging models
-      declares the topic.
+    - `needs_exchange`: its notices may be sent only in a run whose exchange declares the topic.
     - `is_binding`: a peer that has lost its own notice on this topic counts as restored from a
       snapshot (`daemon.snapshots`). Each such notice waits for a write to disk, so they must be
       rare.
@@ -78,8 +76,8 @@ RECORDS = _declare("records", values.RECORD_COUNT, is_stored=True, reveals_metri
 STATEMENT = _declare(
     statements.TOPIC, values.json_codec(statements.Statement), is_stored=True, reveals_metrics=True
 )
-# That a member has done its rounds, and the hashes of its final model. It is not entered into the
-# log of sent messages, because STATEMENT is, which has the hash and the rounds too.
+# That a member has done its rounds, and the hashes of its final model. It needs no
+# `reveals_metrics`: the log has the STATEMENT, with the same hash and rounds.
 FINAL = _declare("final", values.HASHES_OR_WORD, is_stored=True)
 # In how many of its rounds no partner has used a member's update. It is posted with FINAL.
 UNMIXED = _declare("unmixed", values.ROUND_COUNT, is_stored=True)
@@ -90,7 +88,7 @@ SCORES = _declare("scores", values.json_codec(values.Scores), is_stored=True, re
 # The fraction of a member's time that it spent in training steps. It is the member's last notice
 # about a script's run.
 STEPS_SHARE = _declare("steps-share", values.SHARE, is_stored=True)
-# How many steps a member takes in a round of fixed duration.
+# A member's pace, in rounds by the clock.
 PACE = _declare("pace", values.STEPS_PER_ROUND)
 # Why a peer does not train, and why it is slow (`learner.job.reasons`).
 REASON = _declare("reason", TEXT)
@@ -113,7 +111,8 @@ DEPUTY = _declare("deputy", values.YES)
 JOBS = _declare("jobs", TEXT, is_stored=True)
 # That a member's owner has declined the job, or withdrawn from it.
 WITHDRAWAL = _declare("withdrawal", TEXT, is_stored=True, is_binding=True)
-# A random text, which is new after each change that a snapshot of a member must not undo.
+# A random text. A member renews it after each change that a restored snapshot must not undo
+# unnoticed.
 MARK = _declare("mark", TEXT, is_stored=True, is_binding=True)
 # Whether a member is ready for a run, and whether its study has begun.
 READY = _declare("ready", values.READY_FLAGS)

@@ -1,8 +1,7 @@
 """Counts the members that train a job, or could train it.
 
-A member entry says whether that member has a learner for the job. `Trainers` counts the live
-members that have one, and that train now or will soon. The counts combine three sources: the member
-table, the states that neighbours send (`View`), and the notices of all members (`Members`). Nothing
+A member entry says whether that member has a learner for the job. Whether it is ready follows from
+the states that neighbours send (`View`), and from the notices of all members (`Members`). Nothing
 is cached, so each answer is current.
 """
 
@@ -21,11 +20,7 @@ from overlay.wire.entries import State as MemberState
 
 
 class Trainers:
-    """Answers which members train one job, as far as this peer knows.
-
-    `view` has the neighbours' reports, `trust` the peers that the owner has blocked, and `progress`
-    this peer's own state.
-    """
+    """Answers which members train one job, as far as this peer knows."""
 
     def __init__(
         self,
@@ -44,18 +39,15 @@ class Trainers:
         self._members = members
 
     def count(self) -> int:
-        """Estimate the live members that train or will train soon, including this peer.
-
-        A neighbour counts if its learner is ready. Other members and blocked neighbours count if
-        they have a learner and their protocol version is supported, but not while they prepare
-        their records for a base.
+        """Estimate the members that train or will train soon, by the rules of `_count_if`. A member
+        without a link is assumed to be ready.
         """
         links = self._overlay.links
         return self._count_if(lambda peer: peer not in links or self._view.is_ready(peer))
 
     def count_ready(self) -> int:
-        """Count the members that are known to be ready for this run and to have its model. A job's
-        `training.min_peers` is compared with this number.
+        """Count like `count`, but a member is ready only if it is known to have this run's model. A
+        job's `training.min_peers` is compared with this number.
         """
         members = self._members()
         # A neighbour's own state decides. For other members, only their notices are known.
@@ -68,7 +60,8 @@ class Trainers:
         return self._count_if(lambda peer: peer in linked or peer in unlinked)
 
     def count_others(self) -> int:
-        """Count the other members with a learner, including those that are away now."""
+        """Count the other members with a learner, even dead ones, unless they have left or were
+        revoked."""
         return sum(
             member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
             for member in self._overlay.members.members()
@@ -81,9 +74,7 @@ class Trainers:
         return {peer for peer in others if not self._trust.blocks(peer)}
 
     def fetching(self) -> dict[str, int]:
-        """Return the neighbours that are downloading this run's model, each with the bytes that it
-        has so far.
-        """
+        """Return the neighbours that are downloading this run's model, with their bytes so far."""
         return {
             peer: state.fetched_bytes
             for peer, state in self._view.states().items()
@@ -98,8 +89,7 @@ class Trainers:
         return state is not None and state.run == self._progress.run and self._view.is_ready(peer)
 
     def has_older_neighbour(self) -> bool:
-        """Whether a neighbour has this run's model, but runs a release too old to sign a
-        statement."""
+        """Whether a neighbour has this run's model, but a release too old to sign a statement."""
         return any(
             peer in self._overlay.links
             and self._overlay.version_of(peer) < STATEMENTS_SINCE
@@ -131,8 +121,8 @@ class Trainers:
         )
         if self._progress.position.is_spent:
             spent_count += 1
-        # If no member has stopped adding updates, the network is at most too small for now.
-        # `ended_and_left` counts the members that have left after their scripts ended.
+        # Until a member has stopped adding updates, a small network may just be waiting for more
+        # members to join.
         if not spent_count and not self._members().ended_and_left:
             return False
         return 1 + self.count_others() - spent_count < needed
@@ -141,8 +131,12 @@ class Trainers:
         return {entry.peer_id for entry in self._overlay.members.live() if entry.learner}
 
     def _count_if(self, is_ready: Callable[[str], bool]) -> int:
-        """Count this peer, the other live members with a learner that pass `is_ready` or are
-        blocked, and the members that have left after their scripts ended.
+        """Add up:
+        - this peer;
+        - the members that have left after their scripts ended (`ended_and_left`);
+        - the other live members with a learner that pass `is_ready`, or are blocked. Those that
+          cannot link because of their release, or still compute features (`preparing`), do not
+          count.
         """
         members = self._members()
         incompatible = {conflict.peer for conflict in self._overlay.version_conflicts()}

@@ -30,15 +30,15 @@ SIZE = "size"
 WRONG_ROUND = "wrong round"
 DUPLICATE = "duplicate"
 # A peer that the robust rule rejects in this many successive rounds is reported, and again after
-# ten times as many. If the rule rejects b of k neighbours, this happens by chance with probability
-# (b/k)^20 per round.
+# ten times as many. If the rule rejects b of k neighbours at random, such a series has the
+# probability (b/k)^20.
 SUSPICIOUS_ROUNDS = 20
 # Overflow rule: with more peers than this, the oldest entry is deleted.
 KEPT_PEERS = 10_000
 # The robust rule needs a minimum number of neighbours. A shortage is reported only after this many
 # successive rounds, because peers start and finish at different times.
 SHORT_ROUNDS = 5
-BLOCKED = "blocked"
+BLOCKED = "blocked"  # the store's key for the blocked peers
 
 
 class Trust:
@@ -53,7 +53,7 @@ class Trust:
         self._rejected_rounds: dict[str, int] = {}
         self._blocked: set[str] = set()
         self._block_lock = trio.Lock()
-        self._shortage_rounds = 0  # successive rounds with too few neighbours
+        self._shortage_rounds = 0
 
     # Counts.
 
@@ -68,9 +68,7 @@ class Trust:
             self._report("peer.refused", data)
 
     def check_tolerance(self, neighbours: int, max_byzantine: int) -> None:
-        """Report if, for SHORT_ROUNDS rounds, `neighbours` is too small a number for the robust
-        rule to tolerate `max_byzantine` Byzantine peers.
-        """
+        """Report a lasting shortage of `neighbours` for tolerating `max_byzantine` peers."""
         problem = advice(max_byzantine, neighbours)
         self._shortage_rounds = self._shortage_rounds + 1 if problem else 0
         if self._shortage_rounds == SHORT_ROUNDS:
@@ -147,7 +145,7 @@ class Trust:
                 self._report("peer.blocked" if blocked else "peer.unblocked", {"peer": peer})
 
     async def restore(self) -> None:
-        """Restore the blocks after a restart."""
+        """Load the stored blocks."""
         self._blocked = set(json.loads(await self._store.in_thread(self._store.get, BLOCKED, "[]")))
 
 

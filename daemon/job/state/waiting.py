@@ -27,9 +27,9 @@ SILENT_S = 15.0
 # The lowest speed of a connection, in bytes per second (0.1 Mbit/s). The first round, and rounds
 # with a plan, wait for every transfer that is at least this fast.
 MIN_RATE = 12_500
-# With a plan, a transfer is judged only after this time. At first, it may wait behind other data.
-# And if only some members get a compressed message, all of them need an uncompressed message
-# afterwards.
+# With a plan, a transfer's speed is judged only after this time, because at first it may wait
+# behind other data. Giving up is costly too: if only some members get a compressed message, all of
+# them need an uncompressed one afterwards.
 JUDGED_AFTER_S = 20.0
 # A step of the merge waits for a partner as long as PATIENCE_ROUNDS rounds, and at least
 # MIN_PATIENCE_S. A member that may return is awaited for RUN_FRACTION of the rounds so far, if that
@@ -37,15 +37,14 @@ JUDGED_AFTER_S = 20.0
 PATIENCE_ROUNDS = 10
 MIN_PATIENCE_S = 60.0
 RUN_FRACTION = 0.1
-# A transfer has stalled after STALL_S without data, but not before STALL_GAPS times its longest
-# gap: if several transfers share a slow connection, data arrives rarely. FIRST_GAP_S is assumed
-# until the first data arrive.
+# A transfer has stalled after STALL_S without data. But if several transfers share a slow
+# connection, chunks arrive rarely. So it also gets STALL_GAPS times its longest gap between two
+# chunks. Until the first chunk, that gap is assumed to be FIRST_GAP_S.
 STALL_S = 5.0
 STALL_GAPS = 4.0
 FIRST_GAP_S = 7.5
-# A connection is too slow for a round if a message takes more than SLACK times as long as those of
-# the faster half of the partners, plus this peer's own local work. Transfers that share equal
-# connections differ by less than a factor of 2.
+# How many times as long as the median a transfer may take. Transfers that share equal connections
+# differ by less than a factor of 2.
 SLACK = 2.0
 # A partner is not skipped to save less time than this.
 MIN_WAIT_S = 2.0
@@ -53,12 +52,10 @@ MIN_WAIT_S = 2.0
 
 @dataclass(slots=True)
 class Transfer:
-    """The progress of one message's transfer. `began_s`, `progress_s` and `ended_s` are points in
-    time.
-    """
+    """One message's transfer. `began_s`, `progress_s` and `ended_s` are points in time."""
 
     began_s: float
-    longest_gap_s: float = FIRST_GAP_S  # the longest time between two chunks
+    longest_gap_s: float = FIRST_GAP_S
     progress_s: float = 0.0  # when the last chunk arrived
     fraction: float = 0.0  # the fraction of the message that has arrived
     ended_s: float | None = None
@@ -118,17 +115,15 @@ class WaitsForAll:
         return now < transfer.began_s + JUDGED_AFTER_S
 
     def allows(self, transfer: Transfer, duration_s: float, now: float) -> bool:
-        """Whether a transfer may take `duration_s` in total. True while its size is unknown, or it
-        is too young to be judged.
-        """
+        """Whether a transfer may take `duration_s` in total, as far as that can be judged yet."""
         if not transfer.size_bytes or self.is_early(transfer, now):
             return True
         return duration_s <= transfer.size_bytes / self.min_rate
 
 
 def max_duration_s(durations_s: Collection[float], work_s: float) -> float:
-    """Return the longest duration of a transfer that is not too slow for a round: SLACK times the
-    median of the partners' `durations_s`, plus `work_s`, this peer's own local training time.
+    """Return the longest duration of a transfer that is not too slow for a round. `durations_s` are
+    those of the partners' transfers, and `work_s` is that of this peer's own steps.
     """
     median_s = sorted(durations_s)[(len(durations_s) - 1) // 2] if durations_s else 0.0
     return max(MIN_WAIT_S, SLACK * median_s + work_s)

@@ -12,10 +12,9 @@ from dataclasses import dataclass
 from statistics import median_low
 
 KEPT_ROUNDS = 20
-# Other peers count as slower if this peer has waited for their training for more than
-# LARGE_FRACTION of a round, in at least the fraction USUAL of the last JUDGED_ROUNDS rounds. A
-# single long wait is a stall, not slowness. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very
-# short rounds.
+# A wait for other peers' training is long if it takes more than LARGE_FRACTION of its round. A
+# single long wait is a stall. So the others count as slower only if the fraction USUAL of the last
+# JUDGED_ROUNDS rounds had one. MIN_ROUNDS and MIN_LOST_S exclude the jitter of very short rounds.
 LARGE_FRACTION = 1 / 3
 USUAL = 0.75
 JUDGED_ROUNDS = 8
@@ -28,8 +27,7 @@ class _Round:
     round_s: float
     wait_s: float  # the whole wait, for partners' training and for transfers
     by_peer: dict[str, float]  # the seconds spent waiting for each peer's training
-    # True if no partner was missing.
-    is_whole: bool
+    is_whole: bool  # no partner was missing
 
 
 class Waits:
@@ -70,10 +68,8 @@ class Waits:
     ) -> float:
         """Record a completed round, and return the time lost to other peers' training.
 
-        - `round_s`: the round's duration.
-        - `wait_s`: how long this peer waited in it.
-        - `is_whole`: true if no partner was missing.
-        - `overlap_s`: the part of the wait in which this peer took training steps; it is not lost.
+        `overlap_s` is the part of the wait in which this peer took steps, which is not lost. The
+        other arguments are as in `_Round`.
         """
         lost_fraction = 1 - overlap_s / wait_s if wait_s else 1.0
         by_peer = {peer: lost_fraction * seconds for peer, seconds in self._by_peer.items()}
@@ -95,9 +91,7 @@ class Waits:
 
     @property
     def share(self) -> float | None:
-        """The fraction of the last rounds' time that was spent waiting; None before the first
-        round.
-        """
+        """The fraction of the last rounds' time that was spent waiting; None without a round."""
         if not self._rounds:
             return None
         return min(1.0, sum(round.wait_s for round in self._rounds) / self._total_s)
