@@ -14,8 +14,7 @@ A group is a sorted tuple of ids. Notes name it by two digests. Its `ids_digest`
 ids. Its `sum_digest` also covers the members' keys and the joint model, so it identifies one sum.
 
 Rules kept here:
-- an update is masked at most once: after the event `Offered`, the effect `MaskForGroup` comes at
-  most once. If that sum fails, the learner has to train a new update;
+- an update is masked at most once. If that sum fails, the learner has to train a new update;
 - a peer masks only for a group that its own approval admits, with keys that it got directly.
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
 - this peer waits for members that train, fetch a later model or have a slow connection. It does not
@@ -56,10 +55,9 @@ from daemon.job.sums.reasons import why_left_out, why_no_group
 from daemon.job.sums.sitting_out import SittingOut
 from learner.job.secure_sums import MAX_MEMBERS
 
-# How long this peer waits, after it has masked, for another member to mask too. A member masks as
-# soon as it sees that this peer has masked. The note that says so and the answer may each take up
-# to SILENT_S. If the member has still not masked then, its list of the group's keys must differ
-# from this peer's.
+# How long this peer waits, after it has masked, for another member to mask too. A member does so at
+# the latest when this peer's note arrives. That note and the answer may each take up to SILENT_S.
+# If the member has still not masked then, it must have other keys for the group.
 FOLLOW_S = 2 * SILENT_S
 
 
@@ -96,19 +94,14 @@ class Agreement:
         self._rounds = rounds
         self._session = session
         self._approved = approved
-        # If the offered update repeats, this peer sums only with exactly its approved members.
         self._update_repeats = False
-        # Whether the others are to wait for this peer; false before its first round, during a
-        # pause, and after its last round.
-        self._takes_part = False
-        # False while this peer's learner or training script is stuck.
-        self._makes_progress = True
+        self._takes_part = False  # whether the others are to wait for this peer
+        self._makes_progress = True  # false while its learner or script is stuck
         self._members: dict[str, Member] = {}
         # For each member that trains this run: the time until which this peer waits for it to get
         # into a group. A time in the past stays here, so that each member is waited for only once.
         self._expected_until: dict[str, float] = {}
         self._sitting_out = SittingOut()
-        # Identifies the joint model that this peer has.
         self.joint = Joint()
         # The group that this peer proposes; () if it finds no group.
         self.proposed: tuple[str, ...] = ()
@@ -122,8 +115,7 @@ class Agreement:
         self._terms = GroupTerms(run, session, (), (), (), 0)  # this peer's own; empty at first
         # The notes that were last sent to all members. (None, None) makes both be sent again.
         self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
-        # The result of `_candidates` from which `proposed` was computed. The search for the best
-        # group is repeated only if that result changes.
+        # The result of `_candidates` from which `proposed` was computed.
         self._last_candidates: object = None
         self._now = 0.0  # the time of the events that are being handled
         # When this peer next repeats its notes as a heartbeat, so that the others still hear it.
@@ -134,15 +126,11 @@ class Agreement:
         return self.handle_all([event], now)
 
     def handle_all(self, happened: Sequence[Event], now: float) -> list[Effect]:
-        """Handle several events that happen at once. No decision is made on the states between
-        them.
-        """
+        """Handle events that happen at once: apply them all, and only then decide."""
         remaining = [event for event in happened if not self._take_on_fast_path(event, now)]
         if not remaining:
             return []
         self._now = now
-        # Apply all events first. Then decide, in this order: whether to give the update up, whom to
-        # blame for a failed sum, which group to propose, and whether to mask.
         effects = [effect for event in remaining for effect in self._apply(event)]
         effects += self._give_up_if_hopeless()
         self._blame_silent_members()
@@ -194,9 +182,8 @@ class Agreement:
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
         ids_digest = _digest(self.proposed)
         standings = self._standings(self.proposed)
-        # Case 3: other members propose a different group, which may leave this peer out. A member
-        # that simply proposes all whom it hears does not count here: it has only not noticed yet
-        # that a member is lost.
+        # Case 3: other members propose a different group, which may leave this peer out. Ignore a
+        # member that proposes all members that it hears: it has not noticed yet that one is lost.
         in_other_groups = [
             peer
             for peer, standing in standings.items()
@@ -222,10 +209,8 @@ class Agreement:
     # Events.
 
     def _take_on_fast_path(self, event: Event, now: float) -> bool:
-        """Handle an event on the fast path, if it needs no new decision. Returns whether it did.
-
-        There are two such events: a heartbeat (a note that only repeats the member's last note),
-        and the arrival of a member's slice.
+        """Handle a heartbeat or the arrival of a slice, which need no new decision. Returns False
+        for any other event.
         """
         match event:
             case events.Received(peer, note) if peer in self._members:
@@ -258,7 +243,6 @@ class Agreement:
                     self._summed = self._open_sum.mask.sum_digest
                     self._sitting_out.on_sum(self._open_sum.mask.members)
                 self._hold(joint)
-            # The transfers or the learner have found that the open sum cannot be completed.
             case events.Failed(peers):
                 if self._open_sum is not None:
                     self._open_sum.blamed.update(self._open_sum.sessions.keys() & peers)
@@ -269,7 +253,7 @@ class Agreement:
                     self._report_at = now + REPORT_S
                     if works and self._takes_part:
                         self._last_sent = None, None  # send both notes again, as a heartbeat
-            case events.Expected(peers):  # these members train this run
+            case events.Expected(peers):
                 for peer in sorted(peers - {self._me}):
                     self._expected_until.setdefault(peer, now + SILENT_S)
             case events.Linked(peer):
@@ -283,7 +267,7 @@ class Agreement:
             case events.Arrived(peer):  # that member's slice
                 if self._open_sum is not None:
                     self._open_sum.missing.discard(peer)
-            case events.NotGiven(peer):  # that donor has failed to give its model
+            case events.NotGiven(peer):
                 if peer in self._members:
                     self._members[peer].avoid(now)
             case _:
@@ -294,7 +278,7 @@ class Agreement:
         """Store a member's note. A standing is ignored until that member's terms have arrived."""
         member = self._members.get(peer)
         if isinstance(note, SumState):
-            # A round beyond the job's last one would end the job at all members.
+            # Ignore a round beyond the job's last one, which would end the job at all members.
             if member is not None and note.joint.round <= self._rounds:
                 member.on_standing(note, self._now)
             return []
@@ -316,7 +300,6 @@ class Agreement:
     # Giving up.
 
     def _give_up_if_hopeless(self) -> list[Effect]:
-        """Give the update up if it can no longer be summed."""
         if self._offered is None:
             return []
         if not self._takes_part:
@@ -335,9 +318,7 @@ class Agreement:
         return []
 
     def _why_failed(self, peer: str, current: _Sum) -> Cause | None:
-        """Return why the slice of `peer` for the sum `current` will not arrive; None if it may
-        still arrive. The first case that applies decides.
-        """
+        """Return why the slice of `peer` for this sum will not arrive; None if it still may."""
         member = self._members.get(peer)
         mask = current.mask
         # The member has left, or its learner has restarted (a new session) and so has lost its key.
@@ -350,7 +331,6 @@ class Agreement:
         # any more, but it still serves its slice.
         if standing.summed == mask.sum_digest and member.is_linked and not standing.takes_part:
             return None
-        # The member's heartbeats have stopped.
         if self._now >= member.heard_until:
             return Cause.SILENT if member.is_linked else Cause.GONE
         # The member has completed this sum or has masked for it, so its slice is on the way.
@@ -368,9 +348,7 @@ class Agreement:
         return None if can_still_mask and has_time_left else Cause.DISAGREED
 
     def _give_up(self, cause: Cause, peers: tuple[str, ...]) -> list[Effect]:
-        """Forget the offered update. If it was masked, keep its sum in `_failed_sum`, so that the
-        blame can be assigned later.
-        """
+        """Forget the offered update. If it was masked, its sum becomes `_failed_sum`."""
         failed = self._open_sum
         self._open_sum = None
         self._offered = None
@@ -415,9 +393,8 @@ class Agreement:
             return  # the job has no rounds left
         approved = self._approved
         now = self._now
-        # Step 1: list the members that this peer hears. Leave out a member that has a later model
-        # but has recently failed to give it: this peer can neither sum with it nor catch up with
-        # it.
+        # Leave out a member that has a later model, but has recently failed to give it: this peer
+        # can neither sum nor catch up with it.
         heard_peers = [
             peer
             for peer, member in self._members.items()
@@ -428,22 +405,18 @@ class Agreement:
         if len(heard_peers) >= MAX_HEARD:
             heard_peers.sort(key=lambda peer: (peer not in approved.members, peer))
         hears = tuple(sorted([self._me, *heard_peers[: MAX_HEARD - 1]]))
-        # Step 2: find which of these members are approved, and which should sit out.
         heard_and_approved = tuple(peer for peer in hears if peer in approved.members)
         sitting_out = self._sitting_out.after(
             self.joint.round, self._failed_sum.culprits if self._failed_sum else ()
         )
         sit_out = tuple(peer for peer in hears if peer in sitting_out)
         # If this peer's update would repeat, it accepts only the group of all its approved members.
-        # It then names their number, and otherwise 0.
         required_size = len(approved.members) if self._update_repeats else 0
-        min_size = approved.smallest  # the fewest approved members that a group must have
-        # Step 3: renew the terms if they have changed.
+        min_size = approved.smallest
         old = self._terms
         conditions = hears, heard_and_approved, sit_out, min_size, required_size
         if conditions != (old.hears, old.approved, old.sit_out, old.smallest, old.whole):
             self._terms = GroupTerms(self._run, self._session, *conditions)
-        # Step 4: search for the best group again, if any member's terms or idleness have changed.
         if (candidates := self._candidates()) != self._last_candidates:
             self._last_candidates = candidates
             self.proposed = best_group(self._me, *candidates)
@@ -476,15 +449,12 @@ class Agreement:
         return terms, idle
 
     def _mask(self) -> list[Effect]:
-        """Mask this peer's update if all members of the proposed group agree.
-
-        Also mask if a member has already masked for a group that this peer proposed earlier,
-        because that member cannot change its mind.
-        """
+        """Open a sum and return its `MaskForGroup`, if it is time to mask."""
         if self._offered is None or self._open_sum is not None:
             return []
         standings = self._standings(self._terms.hears)
-        # Case 1: join a member that has masked, if this peer has the same keys for that group.
+        # Case 1: a member has masked for a group that this peer has proposed, perhaps earlier. It
+        # cannot change its mind, so join it if this peer has the same keys for that group.
         for standing in standings.values():
             if standing.has_masked and standing.ids_digest in self._proposals:
                 mask = self._admitted_mask(self._proposals[standing.ids_digest])
@@ -514,7 +484,6 @@ class Agreement:
         """
         if self._offered is None or self._me not in group or len(group) > MAX_MEMBERS:
             return None
-        # Each other member must be linked, heard, and ready with this peer's joint model.
         ready_by_member: dict[str, Ready] = {}
         for peer in group:
             if peer == self._me:
@@ -536,7 +505,7 @@ class Agreement:
         )
 
     def _begin(self, mask: MaskForGroup) -> list[Effect]:
-        """Open the sum for `mask`. At first, the slices of all other members are missing."""
+        """Open the sum for `mask`."""
         self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
         sessions = {peer: self._members[peer].terms.session for peer in others}
@@ -544,13 +513,10 @@ class Agreement:
         return [mask]
 
     def _starting(self) -> list[str]:
-        """Return the members that train this run but have not been in a proposed group yet, as long
-        as this peer still waits for them.
-        """
+        """Return the members whose first proposed group this peer still waits for."""
         return [peer for peer, until in self._expected_until.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
-        """Return the last `SumState` of each of these members, where one is known."""
         known = ((peer, self._members.get(peer)) for peer in peers)
         return {
             peer: member.standing
@@ -561,13 +527,8 @@ class Agreement:
     # Sending notes.
 
     def _changed_notes(self) -> list[Effect]:
-        """Build this peer's standing. Return a `Send` effect for its terms and for its standing,
-        each only if it has changed since it was last sent.
-        """
-        # Step 1: find the group to report. It is that of the open sum, or else the proposed group.
-        # No group is reported while members are still starting. `mask` is None until all keys are
-        # known.
-        mask: MaskForGroup | None
+        """Return a `Send` for this peer's terms and its standing, each only if it has changed."""
+        mask: MaskForGroup | None  # None until the keys of the whole group are known
         if self._open_sum is not None:
             ids = tuple(self._open_sum.mask.members)
             mask = self._open_sum.mask
@@ -581,8 +542,7 @@ class Agreement:
             self._proposals[ids_digest] = ids
             if len(self._proposals) > MAX_HEARD:  # drop the oldest proposal
                 del self._proposals[next(iter(self._proposals))]
-        # Step 2: build the standing. A peer that is stuck reports that it takes no part, so that
-        # the others go on without it.
+        # A peer that is stuck reports that it takes no part, so that the others go on without it.
         standing = SumState(
             self._run,
             self.joint,
@@ -593,16 +553,14 @@ class Agreement:
             has_masked=self._open_sum is not None,
             summed=self._summed,
         )
-        # Step 3: send what has changed. In an undisturbed round, this peer does not say that it has
-        # masked, which saves one note to each member.
+        # Not announcing the mask saves one note to each member.
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
         if terms_before == self._terms and self._can_mask_silently(standing_before):
             return []
         self._last_sent = (self._terms, standing)
         notes = [note for note in self._last_sent if note is not None and note not in sent_before]
-        # Step 4: choose the order. Normally the terms go first. The standing goes first in two
-        # cases:
+        # Normally the terms go first. The standing goes first in two cases:
         # - the joint model has changed. A member that has sat out would otherwise see from the
         #   terms that it is back in the group, and begin to train the old model;
         # - a sum is open. A member of that sum could otherwise conclude from the new terms that
@@ -622,17 +580,16 @@ class Agreement:
             return False
 
         def follows(peer: str) -> bool:
-            """Whether `peer` has masked for this sum, or will do so without being told."""
             standing = self._members[peer].standing if peer in self._members else None
             if standing is None:
                 return False
             if standing.summed == mask.sum_digest:
                 return True
             if (standing.ready, standing.ids_digest) != (mask.members[peer], ids_digest):
-                return False  # it has another key, or proposes another group
-            # A member without a sum digest still lacks some keys, and masks when they arrive. One
-            # with a digest has all keys. If it has not masked yet, its last sum has failed, and it
-            # waits until every member reports that digest (see the end of `_mask`).
+                return False
+            # A member that lacks keys masks by itself when they arrive. One that has all keys and
+            # has not masked needs this peer's note: after a failed sum, it waits until all members
+            # report its sum digest (see the end of `_mask`).
             lacks_keys = not standing.sum_digest
             return lacks_keys or standing.has_masked
 
@@ -640,7 +597,6 @@ class Agreement:
         return all(map(follows, other_members))
 
     def _resend_notes(self, peer: str) -> list[Effect]:
-        """Send this peer's last notes to one member again."""
         return [Send(note, peer) for note in self._last_sent if note is not None]
 
 

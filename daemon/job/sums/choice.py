@@ -10,8 +10,8 @@ A group is possible if its members all hear each other, and each has approved en
 2. the largest number of members is approved by all. So newcomers do not displace a member that
    needs all its approved members;
 3. there are the most members;
-4. the members have excluded most others. If one member no longer hears another, or wants it to sit
-   out, then the other one stays out, and not the one that noticed;
+4. the members have excluded the most others. If A no longer hears B or wants it to sit out, while B
+   still wants A, only one of them can be in the group. That is A, which has noticed the problem;
 5. the ids are lowest.
 """
 
@@ -32,14 +32,12 @@ MAX_CLIQUES = 324
 def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tuple[str, ...]:
     """Return the sorted ids of the best group that contains `me`; () if there is no possible group.
 
-    `terms` has the terms of all members that take part, including `me`. `idle` lists the idle
-    members.
+    `terms` has the terms of all members that take part, including `me`.
     """
-    # First try to leave out the members that should sit out, and then try with them.
+    # Rule 1: first try without the members that should sit out, and then with them.
     should_any_sit_out = any(peer_terms.sit_out for peer_terms in terms.values())
     for sits_out in (True, False) if should_any_sit_out else (False,):
-        # A clique is a set of members that all want to sum with each other. Each clique that
-        # contains `me` gives a few candidate groups.
+        # The members of a clique all want to sum with each other.
         wanted_neighbours = _mutual_wishes(terms, sits_out=sits_out)
         cliques = islice(
             _cliques(frozenset({me}), wanted_neighbours[me], frozenset(), wanted_neighbours),
@@ -59,10 +57,6 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
     """Whether a member with these terms would mask its update for a group. This mirrors
     `ApprovedMembers.admits`.
 
-    `terms.smallest` is the minimum number of approved members. `terms.whole` is normally 0;
-    otherwise the member accepts only the group of all its approved members, and this is their
-    number.
-
     A group of only idle members just needs the minimum size: a sum of zeros reveals nothing, and it
     lets a round pass in which no member trains.
     """
@@ -70,7 +64,7 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
         return len(group) >= terms.smallest
     # Only approved members with a real update hide this member's update in the sum.
     counted = len((group - idle) & set(terms.approved))
-    needs_all_approved = terms.whole > 0
+    needs_all_approved = terms.whole > 0  # `whole` is then the number of its approved members
     is_exactly_approved = counted == len(group) == terms.whole  # and none of them is idle
     if needs_all_approved and not is_exactly_approved:
         return False
@@ -118,9 +112,11 @@ def _cliques(
 def _groups(
     clique: frozenset[str], terms: Mapping[str, GroupTerms], idle: Set[str]
 ) -> Iterator[frozenset[str]]:
-    """Yield the possible groups in a clique. The candidates are the clique itself, and the approved
-    members of each member that needs all of them. Members that refuse a candidate are removed from
-    it."""
+    """Yield the possible groups in a clique.
+
+    The first candidate is the clique itself. A member that accepts only the group of all its
+    approved members adds that group as a further candidate.
+    """
     approvals = {frozenset(terms[peer].approved) for peer in clique if terms[peer].whole}
     for group in {clique, *(approved for approved in approvals if approved <= clique)}:
         if len(group) > MAX_MEMBERS:
@@ -150,11 +146,8 @@ def _cut_to_max_members(
 
 
 def _rank(group: frozenset[str], terms: Mapping[str, GroupTerms]) -> tuple[int, int, int]:
-    """Return the key by which groups are ordered, by rules 2 to 4 of this module. Lower is
-    better."""
-    # Rule 2: the members of the group that all its members have approved.
+    """Return the key that orders groups by rules 2 to 4 of this module. Lower is better."""
     approved_by_all = group.intersection(*(terms[peer].approved for peer in group))
-    # Rule 4: the fewer members the group's members want in total, the more they have excluded. If A
-    # no longer hears B, but B still hears A, then A wants fewer, and the group with A wins.
+    # Rule 4: the fewer others the members want in total, the more they have excluded.
     wanted_count = sum(len(terms[peer].hears) - len(terms[peer].sit_out) for peer in group)
     return -len(approved_by_all), -len(group), wanted_count

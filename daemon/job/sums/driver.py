@@ -7,14 +7,13 @@
 3. `Summed`: the learner has added the sum to its model.
 
 Rules kept here:
-- a member's notes count while its model is compatible with this peer's: it has the same tensors and
-  inputs. If notes arrive before the member's state of training, the last note of each kind is kept
-  until then;
+- a member's notes count only while its `TrainState` shows a compatible model (`TrainState.fits`).
+  Until then, its last note of each kind is kept;
 - a blocked member gets no notes. Nor does any member while this peer is `starting`, because that
   state makes the others forget them;
-- this peer takes part while it trains, waits or catches up. A pause takes effect after an open sum,
-  which would otherwise cost all members their round;
-- the others go on without a peer that is skipped for lack of progress (`daemon.job.round.stalls`).
+- this peer takes part while it trains, waits or catches up, but not while it is paused or skipped
+  after a stall (`daemon.job.round.stalls`). Both take effect only after an open sum, whose failure
+  would cost all members their round.
 """
 
 from __future__ import annotations
@@ -73,8 +72,7 @@ class Driver:
         self._expected = frozenset[str]()
         # Whether another member has a later joint model that this peer should fetch.
         self._has_donors = False
-        # Ends the wait in `run` when the agreement's next `Tick` is due. `handle` moves its
-        # deadline.
+        # Ends the wait in `run` when the next `Tick` is due. `handle` moves its deadline.
         self._timer = trio.CancelScope()
 
     async def run(self) -> None:
@@ -85,7 +83,7 @@ class Driver:
                 self.follow()
                 with trio.move_on_at(self.agreement.wake_at) as self._timer:
                     await local.news()
-                if self._timer.cancel_called:  # the deadline has passed
+                if self._timer.cancel_called:
                     self.handle(events.Tick(self._makes_progress()))
                     local.touch_round()
         # The learner has ended. Tell the others, so that they need not wait until this peer counts
@@ -106,7 +104,6 @@ class Driver:
             self.given_up = None
             self._is_summing = False
         for effect in agreement.handle(event, now):
-            # A note without a receiver goes to all listeners; otherwise only to that one listener.
             if isinstance(effect, Send):
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
@@ -131,7 +128,6 @@ class Driver:
         """Tell the agreement what has changed at this peer, and in the others' states."""
         local = self._local
         state = self._local.progress.state
-        # Step 1: report lost and new links. While this peer is starting, no link counts.
         linked = {peer for peer in local.overlay.links if not local.trust.blocks(peer)}
         listeners_before = self._listeners
         self._listeners = set() if state is State.STARTING else linked
@@ -139,13 +135,10 @@ class Driver:
             self.handle(events.Unlinked(peer))
         for peer in sorted(self._listeners - listeners_before):
             self.handle(events.Linked(peer))
-        # Step 2: report changes in the other members' states, and in the approved members.
         self._follow_states(linked)
         if (approved := local.approvals.current) != self._approved:
             self._approved = approved
             self.handle(events.Approved(approved))
-        # Step 3: report whether the others are to wait for this peer. During a sum it takes part
-        # even if it is paused or stalled, because the sum would fail without it.
         is_active = state.takes_part and not local.pause and self._makes_progress()
         takes_part = self.has_rounds and (is_active or self._is_summing)
         if takes_part != self._takes_part:
@@ -172,12 +165,10 @@ class Driver:
             if peer not in self._standings or self._standings[peer][0].ready != note.ready:
                 self._ready_at[peer] = now
             self._standings[peer] = note, now
-        # If the member's model is not yet known to be compatible, the note stays stored. `follow`
-        # checks the model, and passes the stored notes on if it is compatible.
         if peer in self._fitting:
             self.handle(events.Received(peer, note))
         else:
-            self.follow()
+            self.follow()  # passes the kept notes on, if the model is compatible by now
 
     def on_linked(self, peer: str) -> None:
         """Send this peer's notes again over a new link, because the member may have missed them."""
@@ -230,8 +221,7 @@ class Driver:
                 continue
             if state.life.is_active:
                 expected.add(peer)
-            # The model has just turned out to be compatible: pass on the stored notes, the terms
-            # first.
+            # The terms go first, because the agreement ignores a standing without them.
             if peer not in self._fitting and peer in self._terms:
                 self._fitting.add(peer)
                 self.handle(events.Received(peer, self._terms[peer]))
@@ -249,7 +239,6 @@ class Driver:
             self.handle(events.Gone(peer))
 
     def _makes_progress(self) -> bool:
-        """Whether this peer makes progress: it is not skipped because of a stall."""
         stall = self._local.progress.health.stall
         return stall is None or not stall.is_skipped
 
@@ -258,7 +247,6 @@ def _can_be_masked(ready: Ready, job: Job) -> bool:
     """Whether the learner accepts a member's weight and exponents. Without this check, one member
     could make every sum fail."""
     in_range = all(MIN_EXPONENT <= exponent <= MAX_EXPONENT for exponent in ready.exponents)
-    # An exponent bounds the size of the values. There is one for the weights and one for the
-    # buffers. The algorithm scaffold has a third, for its gradients.
+    # There is one exponent for the weights and one for the buffers. scaffold adds its gradients.
     kinds = 3 if job.algorithm.name == SCAFFOLD else 2
     return in_range and len(ready.exponents) == kinds and 1 <= ready.weight <= MAX_WEIGHT

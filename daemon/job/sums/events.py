@@ -41,11 +41,11 @@ class Approved:
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """The learner has trained a new update of the model `joint`, and has made a new key for masking
-    it.
+    """The learner has trained a new update of the model `joint`.
 
-    `ready` has that key and the update's weight. The effect `MaskForGroup` or `GiveUp` follows, at
-    once or later.
+    `ready` has the update's weight, and a new key for masking it. `repeats` is true if training
+    again would give the same update. The effect `MaskForGroup` or `GiveUp` follows, at once or
+    later.
     """
 
     joint: Joint
@@ -129,9 +129,7 @@ class Arrived:
 
 @dataclass(frozen=True, slots=True)
 class NotGiven:
-    """A donor did not give its later joint model. For a while, this peer goes on without that
-    donor.
-    """
+    """A donor did not give its later joint model. For a while, this peer goes on without it."""
 
     peer: str
 
@@ -201,8 +199,7 @@ class GiveUp:
     """Stop the transfers, discard the update and its key, and return to the joint model. Then fetch
     from `Agreement.donors` if there are any, and train on new batches.
 
-    `peers` are the members that caused it. `was_masked` is true if the update had been masked
-    already.
+    `peers` are the members that caused it.
     """
 
     cause: Cause
@@ -213,7 +210,7 @@ class GiveUp:
 Effect = Send | MaskForGroup | GiveUp
 
 
-# What the agreement says when it is asked.
+# The result of `Agreement.waiting`.
 
 
 class Awaited(Enum):
@@ -231,10 +228,9 @@ class Awaited(Enum):
 class Waiting:
     """For whom this peer waits.
 
-    - `awaited`: the members, each with the reason.
     - `reason`: if this peer has no group, a text for the owner that says why; otherwise ''.
     - `missing`: the members whose names replace {} in `reason`.
-    - `is_in_vain`: true if training would be wasted until that changes, so it need not begin.
+    - `is_in_vain`: true if training would be wasted until this peer has a group.
     """
 
     awaited: Mapping[str, Awaited]

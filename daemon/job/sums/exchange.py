@@ -79,7 +79,6 @@ class SumExchange:
         self._local = setup.local
         self._job = setup.job
         self._driver = Driver(setup.local, run=setup.run, job=setup.job)
-        # Shows the owner for whom this peer waits, and what became of each sum.
         self._reporter = SumReporter(setup.local, setup.run)
         # What other members can fetch: the shares and the slice, and the joint model.
         self._served = Served()
@@ -90,9 +89,9 @@ class SumExchange:
         self._next_state_at = 0.0  # the earliest time at which this peer's state is sent again
         self.epoch = 0  # a digest of the last group
         if not setup.configured.trained:
-            # While updates repeat, `_close_approval` stores their group, and later sums are bound
-            # to it. Sums from a new, untrained model reveal nothing about those sums, so forget the
-            # group. If that fails, it stays binding, and the owner is asked.
+            # An earlier run whose updates repeated has bound later sums to its group
+            # (`_close_approval`). Sums of an untrained model reveal nothing about that run, so
+            # forget the group. If that fails, it stays binding, and the owner is asked.
             with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
@@ -148,9 +147,8 @@ class SumExchange:
     # The steps of a round.
 
     def why_wait(self) -> str:
-        """Say why this peer is in no group, so that training would be wasted; '' if it would not.
-        Such training would also spend privacy budget for nothing.
-        """
+        """Say why this peer has no group, if training would waste time and privacy budget;
+        otherwise ''."""
         self._driver.follow()
         waiting = self._driver.agreement.waiting()
         return self._reporter.reason_of(waiting) if waiting.is_in_vain else ""
@@ -167,15 +165,11 @@ class SumExchange:
         return False
 
     async def average(self, trained: Trained, mix: Mixer) -> Averaged:
-        """Add this peer's update to the sum of a group, or discard it.
-
-        `trained` describes the round's local training. `mix` ends the round in the learner.
-        """
+        """Add this peer's update to a group's sum, or discard it. `mix` then ends the round."""
         driver = self._driver
         number = trained.round
         began = trio.current_time()
-        # Step 1: the learner makes a key for this update. `incoming` will fetch the shares and
-        # slices of the others; `sizes` has their length in bytes for each size of the group.
+        # The learner makes a key for this update.
         offered, _ = await self._call(commands.OfferSum(number), commands.SumOffered)
         incoming = Incoming(
             self._local,
@@ -191,15 +185,13 @@ class SumExchange:
             wake=self._local.touch_round,
         )
         try:
-            # Step 2: offer the key, and run the sum. The shares of the proposed group are requested
-            # in advance.
             self._offer(number, offered)
+            # Request the shares and slices in advance, so that they leave as soon as they exist.
             incoming.ask(driver.agreement.proposed)
             with self._reporter.waiting():
                 problem = await self._sum(trained, incoming, offered)
-            # Step 3: a problem makes the agreement give up. If it has not given up, apply the sum.
             if problem:
-                driver.handle(events.Failed())
+                driver.handle(events.Failed())  # makes the agreement give up
             if driver.given_up is None:
                 return await self._complete(trained, incoming, mix, began=began)
         except BaseException:
@@ -210,7 +202,6 @@ class SumExchange:
             incoming.close()
             self._local.bytes_received += incoming.received_bytes
             self._served.end_sum()
-        # The agreement has given up, so the update is discarded and the round is trained anew.
         return await self._discard(trained, mix, problem, has_work=offered.counts)
 
     async def finish_run(self) -> bool:
@@ -231,11 +222,7 @@ class SumExchange:
     # One sum.
 
     def _offer(self, number: int, offered: commands.SumOffered) -> None:
-        """Tell the agreement that this peer has an update for round `number`.
-
-        `Ready` describes the update without revealing it. `Joint` names the model from which the
-        update was trained.
-        """
+        """Tell the agreement that this peer has an update for round `number`."""
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
@@ -252,8 +239,8 @@ class SumExchange:
         number = trained.round
 
         def is_decided() -> bool:
-            # The learner has held back a harmful update, and offers zeros. If no group is large
-            # enough without this peer's update, it trains the round again.
+            # If the guard has held back a harmful update, the learner offers zeros. If no group is
+            # large enough without this peer's update, it trains the round again.
             must_train_again = offered.is_held_back and not driver.agreement.proposed
             return driver.mask is not None or must_train_again or trained.is_run_over()
 
@@ -272,7 +259,7 @@ class SumExchange:
         incoming.on_group(mask)
 
         # Step 3: the learner masks the update, and cuts it into shares. A `Term` describes one
-        # member's summand. No command is cancelled, so check `given_up` when the command is done.
+        # member's summand.
         group = tuple(
             commands.Term(peer, ready.key, ready.weight, tuple(ready.exponents))
             for peer, ready in mask.members.items()
@@ -292,7 +279,7 @@ class SumExchange:
         async def wait(is_done: Callable[[], bool]) -> bool:
             return not problem and await self._wait(is_done, incoming.awaited)
 
-        # Step 4: exchange the shares, and then the slices. The result is None if that was given up.
+        # Step 4: exchange the shares, and then the slices. None means that the sum was given up.
         if await all_reduce(mask, shares, self._served, incoming, add=add, wait=wait) is None:
             return problem
         # Step 5: the learner puts the slices together, and decodes them.
@@ -328,7 +315,7 @@ class SumExchange:
         me = self._local.overlay.my_id
         mask = self._driver.mask
         assert mask is not None
-        # Describe the round for the metrics: the weights, and how long this peer has waited.
+        # The learner has the sum already. `gathered` only describes the round for the metrics.
         total = sum(ready.weight for ready in mask.members.values())
         weights = {peer: ready.weight / total for peer, ready in mask.members.items()}
         own_weight = weights.pop(me)
@@ -347,7 +334,6 @@ class SumExchange:
         self._reporter.on_summed(mask, incoming.slow(trained.local_s))
         # Slower members may still need this peer's slice.
         self._served.keep_slice()
-        # Apply the sum, and tell the agreement the digest of the new joint model.
         averaged = await mix(gathered, counts=True)
         self.on_model_replaced()
         joint = await self._describe(trained.round)
@@ -371,9 +357,7 @@ class SumExchange:
             self._reporter.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
         if problem:
-            # Back off: no pause after the first problem, then FIRST_DELAY_S, then twice as long
-            # each time. The pause ends early if training is paused, or a member has a later model.
-            delay_s = self._delay_s
+            delay_s = self._delay_s  # 0 after the first problem in a row
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
                 while delay_s and not (self._local.pause or self.peers_to_follow()):
@@ -403,7 +387,6 @@ class SumExchange:
     async def _call(
         self, command: Command, answer: type[R], payload: Sequence[Payload] = ()
     ) -> tuple[R, Buffer]:
-        """Send the learner a command, and return its reply of type `answer` with the payload."""
         return await self._setup.learner.call(command, answer, payload)
 
     async def _describe(self, completed: int) -> Joint:
@@ -412,8 +395,7 @@ class SumExchange:
         return Joint(completed, self._local.progress.position.earlier, described.digest)
 
     def _new_outbox(self) -> Outbox:
-        """Return an outbox that never gets a round's message, and so serves only the joint
-        model."""
+        """Return an outbox for the joint model. It never gets a round's message."""
         configured = self._setup.configured
         take_model = self._setup.take_model
         return Outbox(

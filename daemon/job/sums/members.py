@@ -23,12 +23,10 @@ class Member:
 
     terms: GroupTerms
     standing: SumState | None = None
-    # The time until which the member counts as heard.
     heard_until: float = -math.inf
     # True if the member has a link, and its standing has arrived over that link.
     is_linked: bool = True
-    # The duration of the last period in which it was avoided as a donor, and the end of that
-    # period.
+    # For how long it was last avoided as a donor, and until when.
     avoided_s: float = 0.0
     avoided_until: float = -math.inf
 
@@ -39,8 +37,8 @@ class Member:
         self.heard_until = now + SILENT_S
 
     def take_report(self, note: GroupTerms | SumState, now: float) -> bool:
-        """Return whether a note only repeats what is known, as most notes in a long round do. A
-        repeated standing extends the time for which the member is heard.
+        """Take a note as a heartbeat, if it only repeats the last one of a member that is linked
+        and heard. Returns whether it did; the caller has to handle any other note.
         """
         if not self.is_linked or not self.is_heard(now):
             return False

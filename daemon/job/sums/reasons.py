@@ -21,23 +21,18 @@ def why_no_group(
 ) -> tuple[str, tuple[str, ...]]:
     """Explain why `choice.best_group` found no group with these arguments.
 
-    `terms` has the terms of each known member, including this peer (`me`). Returns a text,
-    and the members whose names are to replace {} in it. The first cause that applies is given.
+    Returns a text for the first cause that applies, and the members whose names replace {} in it.
     """
-    # A member is *present* if it hears this peer. `counted` is the number of present, approved
-    # members that have an update.
     present = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     away = tuple(sorted(approved.members - present))
     idle_approved = tuple(sorted(approved.members & idle))
     counted = len(approved.counted(present - idle))
-    # Cause 1: this peer needs exactly its approved members (`whole`), and they are too many, or not
-    # all are there with an update.
+    # Cause 1: this peer's update repeats (`whole` is set), so it needs all its approved members.
     if terms[me].whole and len(approved.members) > MAX_MEMBERS:
         return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
     if terms[me].whole and (away or idle_approved):
         return WHOLE + "; it waits for {}", away + idle_approved
-    # Cause 2: too few approved members have an update. Say what would help: approving the newcomers
-    # if they fill the gap, or else the idle or absent members.
+    # Cause 2: too few approved members have an update. Name the members that could fill the gap.
     if counted < approved.smallest:
         too_few = (
             f"a secure sum needs updates of {approved.smallest} approved members, and has {counted}"
@@ -83,7 +78,7 @@ def why_left_out(
     excluding = tuple(sorted(peer for peer in terms if me in terms[peer].sit_out))
     if excluding:
         return "this peer sits out some rounds, because it was lost during sums with {}", excluding
-    # Look for members that those `elsewhere` hear, but that do not hear this peer.
+    # The other group may have members that do not hear this peer.
     mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
     if unreachable := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
         reason = "the others propose a group without this peer, as it has no connection to {}"

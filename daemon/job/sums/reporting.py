@@ -40,7 +40,6 @@ class SumReporter:
 
     def on_summed(self, mask: MaskForGroup, slow: tuple[str, ...]) -> None:
         """Record a complete sum. `slow` lists the members whose connections were slow."""
-        # The status shows how many of the updates that count come from approved members.
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
         self.sums.group = tuple(mask.members)
         self.sums.slow = slow
@@ -76,15 +75,13 @@ class SumReporter:
             self._scope = None
 
     def show(self, waiting: Waiting) -> None:
-        """Show in the status for whom this peer waits, and why. Without a group, its state is
-        `waiting`.
-        """
+        """Show in the status for whom this peer waits, and why."""
         assert self._scope is not None
         awaited = {peer: why.value for peer, why in waiting.awaited.items()}
         self.sums.awaited = awaited
         now = trio.current_time()
         activity = None
-        if waiting.reason:  # it says why this peer has no group, and is '' if it has one
+        if waiting.reason:  # this peer has no group
             self.idle_s += now - self._shown_at
             activity = Activity(State.WAITING, self.reason_of(waiting))
         elif awaited:

@@ -17,8 +17,8 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection
 
-# Both values are guesses. A member that fails once in FORGIVEN_AFTER rounds costs the others 3 % of
-# their rounds.
+# Both values are guesses. A member that fails only once in FORGIVEN_AFTER rounds never sits out,
+# and costs the others 3 % of their rounds.
 MAX_ROUNDS = 64
 FORGIVEN_AFTER = 32
 
@@ -34,9 +34,7 @@ class SittingOut:
         self._until: dict[str, int] = {}
 
     def on_failure(self, blamed: Collection[str], *, round: int) -> None:
-        """Count a failed sum against the `blamed` members. `round` is the number of completed
-        rounds.
-        """
+        """Count a sum that failed after `round` completed rounds against the `blamed` members."""
         for peer in blamed:
             self._failures[peer] += 1
             self._in_a_row[peer] = 0
@@ -53,6 +51,7 @@ class SittingOut:
 
     def after(self, round: int, blamed: Collection[str] = ()) -> set[str]:
         """Return the members that sit out the sum that follows `round` completed rounds. `blamed`
-        are the members that caused a failure which is not counted yet."""
+        members have caused a failure that is not counted yet, and sit out unless it is their first.
+        """
         repeat_offenders = {peer for peer in blamed if self._failures[peer]}
         return repeat_offenders | {peer for peer, until in self._until.items() if round < until}

@@ -10,12 +10,12 @@ keys, sorted by id, and their digest. `daemon.averaging` uses this module too, s
 about models.
 
 Rules kept here:
-- each update has a new public key, and a request names the requester's key. A key is in one sum at
-  most, and is known before the group is. So the share and the slice can both be requested ahead,
-  before they exist, and then travel at once;
+- a request identifies the sum by the requester's public key, because each key is in one sum at
+  most. The key is known before the group is. So shares and slices can be requested *ahead*, and
+  leave as soon as they exist;
 - a blob is served only to the member that has this key in the sum's group;
-- the sender's offer of a blob names its group. An offer with another size than a slice is refused
-  before memory is allocated;
+- a sender first describes its blob in an `Offer`, whose field `layout` has the sum's digest. An
+  offer with another size than a slice is refused before memory is allocated;
 - a slow transfer is waited for. A transfer that fails is tried again, until it has received nothing
   for STALLED_S. How long to wait for a blob that does not exist yet is decided by the `Agreement`;
 - a peer holds the shares and the slice of one open sum, and the slice of its last complete sum,
@@ -110,9 +110,7 @@ class Served:
 
     def _put(self, mask: MaskForGroup, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
-        # The blob's version is the round of the sum: one after the last completed round. Its field
-        # `layout` carries the digest of the group, so that the receiver can check which sum it
-        # belongs to.
+        # The blob's version is the round of the sum, and its layout is the sum's digest.
         self._open[peer, stream] = Blob(mask.joint.round + 1, mask.sum_digest, 0, data)
         self._added.unpark_all()
 
@@ -122,8 +120,7 @@ class Piece:
     """One member's share or slice on its way to this peer. Times are on Trio's clock."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    # The sender's description of the blob; None until the data are complete.
-    offer: Offer | None = None
+    offer: Offer | None = None  # None until the data are complete
     data: Payload = b""
     # How often the transfer has failed after some data had arrived.
     broken_attempts: int = 0
@@ -135,9 +132,7 @@ class Piece:
 
 
 class Incoming:
-    """Fetches the other members' shares and slices for one sum. Its transfers run in the given
-    nursery.
-    """
+    """Fetches the other members' shares and slices for one sum."""
 
     def __init__(
         self,
@@ -183,7 +178,6 @@ class Incoming:
     def on_group(self, mask: MaskForGroup) -> None:
         """Set the agreed group, and check the blobs that have arrived before."""
         self._mask = mask
-        # Cancel the requests to members that did not get into the group, and ask the new members.
         for pieces in self._pieces.values():
             for peer in pieces.keys() - mask.members.keys():
                 pieces.pop(peer).scope.cancel()
@@ -240,8 +234,7 @@ class Incoming:
             pieces.clear()
 
     async def _fetch(self, peer: str, kind: str, piece: Piece) -> None:
-        """Fetch a member's share or slice, and try again until it arrives or the sum has to
-        fail."""
+        """Fetch a member's share or slice, until it arrives or the sum has to fail."""
         local = self._local
         stream = stream_of(kind, self._key)
 
@@ -278,10 +271,9 @@ class Incoming:
                 self._wake()
 
     def _check(self, offer: Offer) -> None:
-        """Raise Unfit unless an offer has the size of a slice. Until the group is known, the size
-        for any group will do."""
+        """Raise Unfit unless an offer has the size of a slice. If its group is not known here, the
+        size for any group will do."""
         mask = self._mask
-        # `offer.layout` is the digest of the group for which the sender has made the blob.
         if mask is not None and offer.layout == mask.sum_digest:
             has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
         else:
@@ -299,7 +291,6 @@ class Incoming:
         if isinstance(error, Unfit):
             self._local.trust.refuse(peer, error.cause, str(error))
             return True
-        # Count an attempt that broke off after some data. Its bytes still count as received.
         if piece.received_bytes:
             piece.broken_attempts += 1
         self.received_bytes += piece.received_bytes
