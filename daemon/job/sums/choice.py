@@ -36,9 +36,9 @@ def best_group(me: str, terms: Mapping[str, GroupTerms], idle: Set[str]) -> tupl
     """
     # Rule 1: first try without the members that should sit out, and then with them.
     should_any_sit_out = any(peer_terms.sit_out for peer_terms in terms.values())
-    for sits_out in (True, False) if should_any_sit_out else (False,):
+    for obeys_sit_out in (True, False) if should_any_sit_out else (False,):
         # The members of a clique all want to sum with each other.
-        wanted_neighbours = _mutual_wishes(terms, sits_out=sits_out)
+        wanted_neighbours = _mutual_wishes(terms, obeys_sit_out=obeys_sit_out)
         cliques = islice(
             _cliques(frozenset({me}), wanted_neighbours[me], frozenset(), wanted_neighbours),
             MAX_CLIQUES,
@@ -71,12 +71,14 @@ def accepts(terms: GroupTerms, group: Set[str], idle: Set[str]) -> bool:
     return counted >= terms.smallest
 
 
-def _mutual_wishes(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[str, frozenset[str]]:
+def _mutual_wishes(
+    terms: Mapping[str, GroupTerms], *, obeys_sit_out: bool
+) -> dict[str, frozenset[str]]:
     """Return the graph of members that want to sum with each other, as each member's set of
-    neighbours. If `sits_out` is true, wishes to sit out are followed.
+    neighbours.
     """
     wanted_members = {
-        peer: set(peer_terms.hears).difference(peer_terms.sit_out if sits_out else (), [peer])
+        peer: set(peer_terms.hears).difference(peer_terms.sit_out if obeys_sit_out else (), [peer])
         for peer, peer_terms in terms.items()
     }
     return {
@@ -87,25 +89,26 @@ def _mutual_wishes(terms: Mapping[str, GroupTerms], *, sits_out: bool) -> dict[s
 
 def _cliques(
     chosen: frozenset[str],
-    left: frozenset[str],
+    candidates: frozenset[str],
     tried: frozenset[str],
-    links: Mapping[str, frozenset[str]],
+    neighbours: Mapping[str, frozenset[str]],
 ) -> Iterator[frozenset[str]]:
     """Yield the maximal cliques that extend `chosen` (Bron and Kerbosch, with a pivot).
 
-    `left` has the candidates, and `tried` the members that were already explored. networkx has this
-    algorithm too. But its order differs between processes, so members would disagree when the
-    search stops at MAX_CLIQUES.
+    `tried` has the members that were already explored. networkx has this algorithm too. But its
+    order differs between processes, so members would disagree when the search stops at MAX_CLIQUES.
     """
-    if not left and not tried:
+    if not candidates and not tried:
         yield chosen
         return
     # Each maximal clique contains the pivot or a member that is not the pivot's neighbour. So only
     # those members need to be tried, and the pivot with the most neighbours leaves the fewest.
-    pivot = max(sorted(left | tried), key=lambda peer: len(left & links[peer]))
-    for peer in sorted(left - links[pivot]):
-        yield from _cliques(chosen | {peer}, left & links[peer], tried & links[peer], links)
-        left = left - {peer}
+    pivot = max(sorted(candidates | tried), key=lambda peer: len(candidates & neighbours[peer]))
+    for peer in sorted(candidates - neighbours[pivot]):
+        yield from _cliques(
+            chosen | {peer}, candidates & neighbours[peer], tried & neighbours[peer], neighbours
+        )
+        candidates = candidates - {peer}
         tried = tried | {peer}
 
 

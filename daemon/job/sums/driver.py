@@ -66,7 +66,7 @@ class Driver:
         self._standings: dict[str, tuple[SumState, float]] = {}
         # When each member's newest key arrived. It sends one when it has finished training.
         self._ready_at: dict[str, float] = {}
-        self._fitting: set[str] = set()  # the members whose notes the agreement gets
+        self._compatible: set[str] = set()  # the members whose notes the agreement gets
         self._listeners: set[str] = set()  # the members that get this peer's notes
         # The members that train this run, as last told to the agreement with an `Expected` event.
         self._expected = frozenset[str]()
@@ -165,7 +165,7 @@ class Driver:
             if peer not in self._standings or self._standings[peer][0].ready != note.ready:
                 self._ready_at[peer] = now
             self._standings[peer] = note, now
-        if peer in self._fitting:
+        if peer in self._compatible:
             self.handle(events.Received(peer, note))
         else:
             self.follow()  # passes the kept notes on, if the model is compatible by now
@@ -222,8 +222,8 @@ class Driver:
             if state.life.is_active:
                 expected.add(peer)
             # The terms go first, because the agreement ignores a standing without them.
-            if peer not in self._fitting and peer in self._terms:
-                self._fitting.add(peer)
+            if peer not in self._compatible and peer in self._terms:
+                self._compatible.add(peer)
                 self.handle(events.Received(peer, self._terms[peer]))
                 if peer in self._standings:
                     self.handle(events.Received(peer, self._standings[peer][0]))
@@ -233,8 +233,8 @@ class Driver:
 
     def _leave_out(self, peer: str) -> None:
         """Make the agreement forget a member, if it knows or expects that member."""
-        if peer in self._fitting or peer in self._expected:
-            self._fitting.discard(peer)
+        if peer in self._compatible or peer in self._expected:
+            self._compatible.discard(peer)
             self._expected -= {peer}
             self.handle(events.Gone(peer))
 

@@ -202,7 +202,7 @@ class SumExchange:
             incoming.close()
             self._local.bytes_received += incoming.received_bytes
             self._served.end_sum()
-        return await self._discard(trained, mix, problem, has_work=offered.counts)
+        return await self._discard(trained, mix, problem, has_trained=offered.counts)
 
     async def finish_run(self) -> bool:
         """Stop taking part, but wait until the slower members have completed the last sum. They
@@ -345,15 +345,15 @@ class SumExchange:
         return averaged
 
     async def _discard(
-        self, trained: Trained, mix: Mixer, problem: str, *, has_work: bool
+        self, trained: Trained, mix: Mixer, problem: str, *, has_trained: bool
     ) -> Averaged:
-        """Discard this peer's update, and return to the joint model. `has_work` is true if the
-        update came from training steps.
+        """Discard this peer's update, and return to the joint model. `has_trained` is false if the
+        update has only zeros.
         """
         given_up = self._driver.given_up
         assert given_up is not None
         # An empty update that this peer has taken back itself is not worth a report.
-        if has_work or given_up.cause is not Cause.WITHDRAWN:
+        if has_trained or given_up.cause is not Cause.WITHDRAWN:
             self._reporter.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
         if problem:

@@ -23,10 +23,10 @@ def why_no_group(
 
     Returns a text for the first cause that applies, and the members whose names replace {} in it.
     """
-    present = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
-    away = tuple(sorted(approved.members - present))
+    hearing_me = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
+    away = tuple(sorted(approved.members - hearing_me))
     idle_approved = tuple(sorted(approved.members & idle))
-    counted = len(approved.counted(present - idle))
+    counted = len(approved.counted(hearing_me - idle))
     # Cause 1: this peer's update repeats (`whole` is set), so it needs all its approved members.
     if terms[me].whole and len(approved.members) > MAX_MEMBERS:
         return f"{WHOLE}, but these are more than {MAX_MEMBERS}; use private training", ()
@@ -37,7 +37,7 @@ def why_no_group(
         too_few = (
             f"a secure sum needs updates of {approved.smallest} approved members, and has {counted}"
         )
-        unapproved = present - approved.members - idle
+        unapproved = hearing_me - approved.members - idle
         if counted + len(unapproved) >= approved.smallest:
             return too_few + APPROVE, tuple(sorted(unapproved))
         if idle_approved:
@@ -47,7 +47,7 @@ def why_no_group(
             )
         return (too_few + "; it waits for {}", away) if away else (too_few, ())
     # Cause 3: there are enough members, but not all of them hear each other.
-    candidates = present & approved.members if terms[me].whole else present
+    candidates = hearing_me & approved.members if terms[me].whole else hearing_me
     if not_hearing_all := tuple(
         sorted(peer for peer in candidates if not candidates <= set(terms[peer].hears))
     ):
@@ -79,8 +79,8 @@ def why_left_out(
     if excluding:
         return "this peer sits out some rounds, because it was lost during sums with {}", excluding
     # The other group may have members that do not hear this peer.
-    mutual = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
-    if unreachable := {other for peer in elsewhere for other in terms[peer].hears} - mutual:
+    hearing_me = {peer for peer, peer_terms in terms.items() if me in peer_terms.hears}
+    if unreachable := {other for peer in elsewhere for other in terms[peer].hears} - hearing_me:
         reason = "the others propose a group without this peer, as it has no connection to {}"
         return reason, tuple(sorted(unreachable))
     return None

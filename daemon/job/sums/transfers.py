@@ -101,8 +101,8 @@ class Served:
 
         A request ahead waits until the blob exists, or until the member cancels it.
         """
-        key = peer, want.stream
-        while (blob := self._open.get(key) or self._complete.get(key)) is None:
+        blob_id = peer, want.stream
+        while (blob := self._open.get(blob_id) or self._complete.get(blob_id)) is None:
             if not want.ahead:
                 raise FetchFailed("you are in no sum of this peer with that key")
             await self._added.park()
