@@ -208,8 +208,8 @@ class Ledger:
         owner = self._owner
         # Read the reserved steps before the spent steps. A round that happens in between is then
         # counted twice, instead of being missed.
-        others = self._local.reserved_steps.values()
-        reserved = [entry for entry in others if entry.steps and entry.run != self._run]
+        reservations = self._local.reserved_steps.values()
+        reserved = [entry for entry in reservations if entry.steps and entry.run != self._run]
         taken = [*await store.in_thread(store.private_steps), *reserved]
         steps = tuple(
             (entry.run == self._run, entry.noise, entry.rate, entry.steps) for entry in taken

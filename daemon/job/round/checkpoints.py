@@ -57,9 +57,9 @@ class Checkpoints:
         now = trio.current_time()
         every = self._job.training.checkpoint_every
         # Whether one of the last `span` rounds is a multiple of `checkpoint_every`.
-        is_wanted = completed is not None and completed % every < span
+        has_reached_multiple = completed is not None and completed % every < span
         may_save = now >= self._affordable_at or every != Training().checkpoint_every
-        return (is_wanted and may_save) or self._is_postponed or now > self._due_at
+        return (has_reached_multiple and may_save) or self._is_postponed or now > self._due_at
 
     async def end_round(self, completed: int | None, *, span: int = 1) -> None:
         """Save a checkpoint if that is due. The arguments are as in `is_due`.

@@ -228,8 +228,8 @@ class RunOwners:
         # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`. Older releases
         # send neither.
         ending = self._notices.read(UNMIXED, self._run).keys() & local.trainers.live_others()
-        posted = self._notices.read(STEPS_SHARE, self._run).keys()
-        return bool(ending - posted - local.members.left_out)
+        have_posted = self._notices.read(STEPS_SHARE, self._run).keys()
+        return bool(ending - have_posted - local.members.left_out)
 
     def _note_reasons(self) -> None:
         """Remember the reason of each member that has newly stopped training. Later reasons during
@@ -284,8 +284,8 @@ class RunOwners:
         # Step 1: count the rounds of each owner that is not yet known to be missing. An exact
         # report replaces the stored number; an estimate can only raise it.
         reports = self._final_models.rounds_by_member()
-        present = [owner for owner in owners if not owner.missing]
-        for owner in present:
+        unmarked = [owner for owner in owners if not owner.missing]
+        for owner in unmarked:
             report = reports.get(owner.peer, Rounds(0, None, has_ended=False))
             rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
             is_exact = self._is_report_exact(report)
@@ -300,19 +300,19 @@ class RunOwners:
         # Step 3: this peer's own count includes the rounds that it has trained alone. If two others
         # have enough rounds, they have gone on together, and do not count those. Subtract them here
         # too, so that all peers judge the run alike.
-        others = [owner for owner in present if owner.peer != self._me]
+        others = [owner for owner in unmarked if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:
-            for owner in present:
-                own = reports.get(self._me) if owner.peer == self._me else None
-                if own and self._is_report_exact(own):
-                    owner.rounds = min(owner.rounds, own.trained - (own.alone or 0))
+            for owner in unmarked:
+                own_report = reports.get(self._me) if owner.peer == self._me else None
+                if own_report and self._is_report_exact(own_report):
+                    owner.rounds = min(owner.rounds, own_report.trained - (own_report.alone or 0))
         # Step 4: mark the owners that have too few rounds.
         ending = self._final_models.training() | self._final_models.merging()
         partners = self._notices.read(PARTNERS, self._run)
         split_off = mixed_rounds.rounds_split_off(
             {short(peer): mixed for peer, mixed in partners.items()}
         )
-        for owner in present:
+        for owner in unmarked:
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
             if split_rounds and owner.rounds - split_rounds < needed_rounds:
                 # Name the split if it has cost at least as many rounds as all other causes, or if

@@ -42,7 +42,7 @@ class Sites:
         self._members_by_site: dict[str, list[str]] = {}
         self._site_by_member: dict[str, str] = {}
         self._former: dict[str, str] = {}  # the site of each id that was revoked or replaced
-        self._names = Counter[str]()  # how many live members have each name
+        self._name_counts = Counter[str]()  # how many live members have each name
         # The version of the member table at the last `follow`.
         self._table_version = NOT_LOADED
         # The names of all sites seen so far, in studies or in certificates, in lower case.
@@ -108,7 +108,7 @@ class Sites:
             # The site's name is ambiguous if another member stands for that site.
             return site if self._members_by_site.get(site) in ([peer], []) else short(peer)
         own_count = 1 if table.is_live(peer) else 0
-        is_ambiguous = self._names[name] > own_count
+        is_ambiguous = self._name_counts[name] > own_count
         return short(peer) if not name or is_ambiguous else name
 
     def names(self, *, others: Iterable[Member] = (), ids: Iterable[str] = ()) -> MemberNames:
@@ -154,7 +154,7 @@ class Sites:
             self._site_by_member = self._by_member()
             self._former = json.loads(self._store.get(FORMER, "{}"))
         self._table_version = table.version
-        self._names = Counter(entry.name for entry in table.live())
+        self._name_counts = Counter(entry.name for entry in table.live())
         entries = (row.entry for row in table.members())
         certified = {entry.peer_id: site for entry in entries if (site := site_of(entry.chain))}
         remembered = {
