@@ -12,7 +12,8 @@ Messages from the script:
 - done: the turn is over. Its fields are listed below;
 - left: a script of several processes sends this in place of the next `done`, if it ends during an
   overlap. It has the field `ends`;
-- written: the answer to `write`. `gradient` is true if the mean gradient was written too;
+- written: the answer to `write`. `gradient` is true if the mean gradient was written too, and
+  `optimizer` is the optimizer's kind (`gossipd.script.correction.step_scale`);
 - undone: the answer to `undo`;
 - figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
 
@@ -30,7 +31,7 @@ The fields of `done`:
   `moments`, and of BatchNorm's `statistics` and `mixed_statistics`. Its key `rate` is the mean
   learning rate times the square root of the number of trained values. Daemons of 0.4.0 judge a turn
   by `sizes` and `first_loss`;
-- `judged`: whether the script's guard had losses. Without losses, its evidence is weaker;
+- `judged`: whether the script's guard had losses to judge the turn by;
 - `discarded`: how many steps the guard has discarded. They are not counted in `steps`;
 - `finding`: '' normally, 'worse' if the model got worse, 'moments' or 'statistics' if these were
   repaired, and 'unknown' if a suspicion stayed undecided.
@@ -52,8 +53,7 @@ shared memory. If the script does not have that version yet, it loads the values
 list of ranges [start, stop]. If `replace` is true, the script loads the whole model, and its own
 steps since `done` are dropped. `joint` says whether that model is an averaged one.
 
-Scripts may have an older copy of this package, and daemons may be older than a script's copy. So a
-field that is new is optional at the other end.
+A script and its daemon may have different releases of gossipd. So each new field must be optional.
 """
 
 from __future__ import annotations

@@ -46,6 +46,7 @@ def plain(tensor: Tensor) -> Tensor:
     if not is_wrapper(tensor):
         values = tensor.detach()
         return values if type(values) is torch.Tensor else values.as_subclass(torch.Tensor)
+    # Libraries differ in how a wrapper can be read. Use the first way that gives a plain tensor.
     wrapper: Any = tensor
     for read in (
         lambda: torch.empty(tensor.shape, dtype=tensor.dtype, device=tensor.device).copy_(tensor),

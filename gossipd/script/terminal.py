@@ -9,7 +9,7 @@ import time
 from gossipd.printable import printable_lines
 
 # The pause between two polls grows from FIRST_POLL_S to MAX_POLL_S. It begins short, because most
-# waits are between two trainings, and end within a moment.
+# waits are between two runs, and end within a moment.
 FIRST_POLL_S = 0.02
 MAX_POLL_S = 0.3
 QUIET_S = 1.0  # a shorter wait is not worth a line
@@ -28,17 +28,13 @@ def is_first_process() -> bool:
 
 
 def say(text: str) -> None:
-    """Print a line for the script's owner to standard error. If the script has several processes,
-    only the first process prints.
-    """
+    """Print a line for the script's owner to standard error, in the first process only."""
     if is_first_process():
         print(f"gossipd: {text}", file=sys.stderr, flush=True)
 
 
 class Waiting:
-    """One wait of a script that polls its daemon. It sleeps between the polls, and prints the
-    reasons for waiting.
-    """
+    """One wait of a script that polls its daemon."""
 
     def __init__(self) -> None:
         self._poll_s = FIRST_POLL_S

@@ -23,8 +23,6 @@ LEARNER_BYTES = 12
 SEGMENT_BYTES = 8
 # The same in the script's process: for the sum of the gradients, for the correction, and during one
 # step for the lookahead and a copy of the weights.
-# A single process on the CPU needs these bytes only if the job overlaps the exchange with training.
-# That is not known yet, and the limits below leave room for it.
 SCRIPT_BYTES = 12
 # SCAFFOLD may take this fraction of a machine's or a GPU's total memory, and this fraction of the
 # memory that is free before the first step. Both are guesses: training needs the rest.
@@ -57,17 +55,14 @@ def searches_line(optimizer: Any) -> bool:
 
 
 def _why_too_little_memory(parameters: Sequence[Tensor], processes: int) -> str:
-    """Say why SCAFFOLD's extra memory does not fit on some device, or return ''. `processes` is the
-    number of the script's processes, as with torch.distributed.
-    """
+    """Say why SCAFFOLD's extra memory does not fit on some device, or return ''."""
     import torch
 
-    # Add up the extra bytes by device. The learner's and the segments' are always on the CPU.
     values = sum(weight.numel() for weight in parameters)
     needed = {torch.device("cpu"): (LEARNER_BYTES + SEGMENT_BYTES) * values}
-    # The script's own bytes are on each weight's device. A single process on the CPU is not
-    # counted; see SCRIPT_BYTES.
     for weight in map(local_shard, parameters):
+        # A single process on the CPU needs SCRIPT_BYTES only if the job has an overlap. That is not
+        # known yet, so they are not counted. The limits leave room for them.
         if weight.is_cpu and processes == 1:
             continue
         device = weight.device if weight.is_cuda else torch.device("cpu")

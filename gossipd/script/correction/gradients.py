@@ -6,18 +6,17 @@ of the script's gradients, and hands their mean to the learner after each turn. 
 with the next correction and lookahead (`learner.algorithms.scaffold`). The correction is added in
 the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
-The sums are stored in one of two ways:
+Each parameter has a *slot* with its sum, and the slots of one bucket form a *bundle*. The sums are
+stored in one of two ways:
 - *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
   possible for a single process on the CPU without overlap. Between `write_mean` and the next
   `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
 - otherwise each process has its own shard of the sum in float32, and of the correction in bfloat16.
 
 Rules kept here:
-- the sum has the script's own gradients, without the correction. A step that GradScaler skips
-  counts for nothing, and fused optimizers, which unscale within their step, need no wait for the
-  device;
-- a value that the script keeps fixed stays fixed. One whose own gradient is zero in a step gets
-  nothing added;
+- the sum has the script's own gradients, without the correction, and without the steps that
+  GradScaler skips;
+- a value whose gradient is zero gets no correction, because the script may be keeping it fixed;
 - the lookahead is added to the weights within a turn's first step. So code that runs after each
   step, such as a clamp, sees it before any forward pass does;
 - sparse gradients are neither added up nor corrected, because that would make them dense;
@@ -47,9 +46,7 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True, eq=False)
 class _Slot:
-    """The state for one exchanged parameter. Its tensors are this process's shards, and None stands
-    for zeros.
-    """
+    """One exchanged parameter. The tensors are this process's shards, and None stands for zeros."""
 
     weight: Tensor
     total: Tensor | None = None  # the sum of the weight's gradients in `steps` steps
@@ -60,11 +57,11 @@ class _Slot:
 
 @dataclass(slots=True, eq=False)
 class _Bundle:
-    """Slots that share a bucket, and their flat tensors. The slots' sums are views of `total`."""
+    """The slots of one bucket, and their flat tensors."""
 
     bucket: Bucket
     slots: list[_Slot]
-    total: Tensor  # the gradient sums of all slots, flat and in float32
+    total: Tensor  # float32; the slots' sums are views of it
     # True if `total` counts as zero. The next step clears it, when its pieces are in the cache
     # anyway.
     is_stale: bool = False
@@ -110,7 +107,7 @@ class GradientCorrection:
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
         self._bundles: list[_Bundle] = []
-        self._is_in_place = False  # whether the sums are stored directly in the shared memory
+        self._is_in_place = False
         self._is_mean_written = False  # true from `write_mean` until the next `begin_turn`
         # By fused optimizer: how many steps of the current sum GradScaler has skipped.
         self._skipped: dict[Any, Tensor] = {}
@@ -120,8 +117,7 @@ class GradientCorrection:
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
         """Begin to use a new correction. `shared` holds the correction followed by the lookahead,
-        in bfloat16; None means zeros. If the script has several processes, only the first has
-        `shared`. Its contents must not change until `write_mean`.
+        in bfloat16, and must not change until `write_mean`. None means zeros.
 
         A script that takes no step between `write_mean` and this call can pass its shared memory as
         `in_place`. It must pass the same memory each time, until it calls `end` or passes None.
@@ -134,7 +130,7 @@ class GradientCorrection:
         if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
-        # Own sums were cleared by `write_mean`, and have since added up the steps of the overlap.
+        # Unless the sums are in place, `write_mean` has begun new ones. Keep their values.
         has_sums_of_overlap = self._is_mean_written and not self._is_in_place
         if not has_sums_of_overlap:
             self._clear_sums()
@@ -142,7 +138,7 @@ class GradientCorrection:
         self._drop_lookaheads()
         for bundle in self._bundles:
             bundle.correction = None
-        # Only the first process knows whether there is a correction, so it tells the others.
+        # Only the first process gets `shared`, so it tells the others if there is a correction.
         if self._ranks.share(shared is not None):
             self._load(shared, weights)
 
@@ -153,9 +149,9 @@ class GradientCorrection:
             count = int(skipped)
             for slot, _ in self._slots_of(optimizer):
                 slot.steps -= count
-        # True if any parameter in any process has had a step.
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
-        if self._slots:  # a turn that the guard has interrupted says nothing about the optimizer
+        # `end` has removed the slots if the guard has interfered. Such a turn keeps the last kind.
+        if self._slots:
             self.optimizer_kind = self._kind() if has_steps else ""
         if has_steps:
             self._zero_stale_sums()
@@ -179,15 +175,12 @@ class GradientCorrection:
         self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
-        """Undo the lookahead for the values that the optimizer has not changed in this step. The
-        script evidently keeps them fixed, for example with a learning rate of zero.
-        """
+        """Restore the learning rates, and take the lookahead back from values that are fixed."""
         self._rates.restore()
         while self._lookaheads:
             self._lookaheads.pop().take_back()
 
     def _kind(self) -> str:
-        """Return the kind of the optimizers, which depends on what they train."""
         groups = [group for optimizer in self._optimizers.all for group in optimizer.param_groups]
         trained = {
             id(weight) for group in groups for weight in group["params"] if weight.requires_grad
@@ -201,9 +194,7 @@ class GradientCorrection:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        # Do nothing after `end`. Also leave an optimizer with a line search alone. This is
-        # checked at each step, because the script may have created such an optimizer since it
-        # attached.
+        # The script may have created an optimizer with a line search since it attached.
         if not self._slots or searches_line(optimizer):
             return
         if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
@@ -247,8 +238,6 @@ class GradientCorrection:
         slot_gradients = [gradients.get(slot) for slot in bundle.slots]
         if not (present := [part for part in slot_gradients if part is not None]):
             return
-        # Copy the gradients into one flat tensor, correct that, and copy it back. The prepared
-        # workspace can be used if every slot has a plain gradient of the bucket's dtype.
         fits_workspace = dtype == bundle.bucket.dtype and all(
             type(part) is torch.Tensor for part in slot_gradients
         )
@@ -284,7 +273,6 @@ class GradientCorrection:
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
         self._look_ahead(bundle, unscaled_flat, parts)
-        # Work in pieces, so that each piece stays in the CPU's cache for all operations on it.
         gradients = pieces(flat)
         unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
@@ -293,7 +281,7 @@ class GradientCorrection:
                 total.zero_()
             total.add_(unscaled[index], alpha=sign)
             if correction_pieces is not None:
-                # `sign().abs_()` is 0 where the gradient is 0, so fixed values get no correction.
+                # `sign().abs_()` is 0 where the gradient is 0, and 1 elsewhere.
                 gradients[index].addcmul_(
                     correction_pieces[index], gradients[index].sign().abs_(), value=sign
                 )
@@ -303,7 +291,6 @@ class GradientCorrection:
         """Add the lookahead to the weights that have their first gradient of the turn."""
         import torch
 
-        # For each slot: the slot if it has a gradient and an unused lookahead, and otherwise None.
         due = [
             None if part is None or slot.lookahead is None else slot
             for slot, part in zip(bundle.slots, parts, strict=True)
@@ -316,10 +303,9 @@ class GradientCorrection:
         lookahead = Lookahead(bundle.bucket, [slot.weight if slot else None for slot in due])
         shared_weight = bundle.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
-            # To undo the shift after the step, `Lookahead` needs the old weight and this gradient.
-            # A large weight has a bucket of its own, and copies of it are costly. In place, both
-            # exist elsewhere: the shared model has the old weight, and the sum will equal this
-            # first gradient. `Lookahead` still copies what differs from the shared model.
+            # `take_back` needs the old weight and this gradient, and copies of a large weight are
+            # costly. In place, they need no copies: the shared model has the old weight, and the
+            # sum will equal this first gradient.
             lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), bundle.total))
         else:
             lookahead.add(flat, gradient)
@@ -339,9 +325,6 @@ class GradientCorrection:
     # The memory.
 
     def _make_slots(self, weights: Sequence[Tensor], in_place: Segments | None) -> None:
-        """Create an empty slot for each weight. The sums are views of `in_place` if that is given
-        and no weight is distributed.
-        """
         import torch
 
         self.end()
@@ -400,7 +383,6 @@ class GradientCorrection:
         """Take this process's shards of the correction and the lookahead."""
         import torch
 
-        # `shared` is [correction of each weight, then lookahead of each weight].
         parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
 
         def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
@@ -469,7 +451,6 @@ class GradientCorrection:
             yield from zip(slots, bucket.to_host(flat), steps.tolist(), strict=True)
 
     def _clear_sums(self) -> None:
-        """Begin new sums. The tensors are only marked here, and zeroed at their next use."""
         self._skipped.clear()
         for bundle in self._bundles:
             bundle.is_stale = True

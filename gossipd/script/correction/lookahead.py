@@ -3,11 +3,11 @@
 As in Nesterov's method, the lookahead shifts the weights along the outer momentum, which is a
 running average of the mixed model's changes. It must not move values that the script keeps fixed,
 such as pruned weights. Hence the rules:
-- a value whose gradient is zero gets no lookahead. Neither does a value that is exactly zero: it
-  may be pruned, and weight decay would hide that it is fixed;
+- a value whose gradient is zero gets no lookahead;
+- neither does a value that is exactly zero, because it may be pruned. The next rule cannot protect
+  it: once it is shifted, weight decay changes it, so it no longer looks fixed;
 - the lookahead is taken back from a value that the optimizer then leaves unchanged, for example
-  with a learning rate of zero, or with a mask within its step. That needs the earlier weights,
-  which are copied only if they differ from the model in shared memory.
+  with a learning rate of zero, or with a mask within its step.
 
 Masks are 0 or 1 in a float dtype: on the CPU, comparisons and `where` take several times as long.
 """
@@ -50,7 +50,7 @@ class _Piece:
 class Lasting:
     """Flat tensors that stay valid after the step, so that `Lookahead` needs no copies.
 
-    - `weights`: the weights in shared memory. The script may have changed its own weights since;
+    - `weights`: the weights in shared memory. Pieces that the script has changed since are copied;
     - `gradient`: a tensor that will hold the step's uncorrected gradient after the step.
     """
 

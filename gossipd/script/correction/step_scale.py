@@ -3,9 +3,11 @@
 The learning rate is changed only within `optimizer.step`, so the script's schedulers, logs and
 checkpoints see its own rate. That scales the whole step, with its weight decay.
 
-SGD moves at the speed rate / (1 − momentum). Its rate is multiplied by the square root of the
-factor, and 1 − momentum is divided by it. With all its momentum, SGD would gain speed too slowly in
-a short turn, and overshoot in steep directions, which the outer momentum amplifies.
+SGD also gets a lower momentum. With its full momentum, it would gain speed too slowly in a short
+turn. It would also overshoot in steep directions, and the outer momentum amplifies that. SGD moves
+at the speed rate / (1 − momentum). To multiply this speed by a factor f, the rate is multiplied by
+√f, and 1 − momentum is divided by √f. For f = 0.25, the rate is halved, and a momentum of 0.9
+becomes 0.8.
 """
 
 from __future__ import annotations
@@ -22,7 +24,8 @@ MIN_MOMENTUM = 1e-6  # with 0, SGD would ignore its buffer and its `dampening`
 def kind_of(optimizers: Optimizers, *, corrects_all: bool) -> str:
     """Return "sgd" or "adaptive"; '' unless all steps are known to be proportional to a rate.
 
-    "sgd" relies on the outer momentum, so it needs a correction for all weights (`corrects_all`).
+    With "sgd", the steps are shortened further, and the outer momentum makes up for that. It moves
+    only corrected weights, so "sgd" needs `corrects_all`.
     """
     if not all(map(is_proportional, optimizers.with_wrappers)):
         return ""
@@ -38,7 +41,7 @@ class ScaledRates:
     """The learning rates and momenta that are scaled for the running step."""
 
     def __init__(self) -> None:
-        # Each entry has a parameter group, a key, and its own and scaled value.
+        # Each entry has a parameter group, a key, the script's value, and the scaled value.
         self._numbers: list[tuple[dict[str, Any], str, float, float]] = []
         self._tensors: dict[Any, Any] = {}  # a copy of each rate that is a tensor
 
@@ -53,13 +56,13 @@ class ScaledRates:
                 slowdown = self._lower_momentum(group, factor) if _is_sgd(optimizer) else 1.0
                 self._set(group, "lr", rate * factor / slowdown)
             elif rate not in self._tensors:  # parameter groups may share one tensor
-                # In place, because a compiled step may depend on the tensor's address. A new
-                # momentum would compile it again.
+                # Scale in place, because a compiled step may depend on the tensor's address. The
+                # momentum stays, because a new one would make torch compile the step again.
                 self._tensors[rate] = rate.detach().clone()
                 rate.detach().mul_(factor)
 
     def _lower_momentum(self, group: dict[str, Any], factor: float) -> float:
-        """Return by how much the lower momentum has multiplied SGD's speed."""
+        """Lower SGD's momentum, and return the factor by which that multiplies its speed."""
         momentum = float(group.get("momentum", 0))
         lowered = max(MIN_MOMENTUM, 1 - (1 - momentum) / math.sqrt(factor))
         if lowered >= momentum:

@@ -11,15 +11,15 @@ of data and a restart of the learning rate all cause a jump. An inquiry tells th
 
 Rules kept here:
 - this module has no tensors and no I/O. It takes losses, and computes the inquiry's next stage;
-- only stage 2 costs a healthy script steps. It is tried twice, as it may meet a bad record too;
+- only stage 2 costs a healthy script steps;
 - a loss that has been 0 or negative may not measure an error. For example, the loss of a policy
-  gradient rises with the reward. Then a higher loss counts as harm only if its size is very
-  different from the jump's, because further rewards cause losses near the jump;
+  gradient jumps with each reward. Later losses of about the jump's size are then only further
+  rewards. So a higher loss counts as harm only if its size is far from the jump's;
 - a hard example or a rare class may multiply a converged loss, and still has to be learnt. So a
   higher loss counts only if that loss, or the jump, is large even for an untrained model;
-- a class weight makes the jump of a rare class large, and discarding every such batch would ruin
-  the run's result. So if a jump recurs and a class weight can explain it, the jump is ignored, and
-  only the later losses count.
+- a rare class with a large class weight causes large jumps, and discarding each of its batches
+  would ruin the run. So after the guard has undone one jump that a class weight can explain,
+  further such jumps are *recurring*. Their size is ignored, and only the losses after them count.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ MIN_SCALE = 1.0
 MAX_WEIGHTED = 1000.0
 # An update of this fraction of the weights' norm can ruin a model.
 GROSS_CHANGE = 0.1
-# Enough to know the noise of a loss, and too few to remember the beginning of a run for long.
+# A history of this length shows the noise of a loss, and soon forgets a run's first losses.
 RECENT_STEPS = 20
 # Momentum spreads one gradient over about ten steps. After three, a third of the harm shows.
 WATCHED_STEPS = 3
@@ -52,7 +52,7 @@ WATCHED_STEPS = 3
 EXTREME_WATCHED_STEPS = 7
 # Harmless losses are watched for this many steps, unless the turn ends earlier.
 MAX_WATCHED_STEPS = 10
-# How often stage 2 is tried before the steps are kept.
+# How often stage 2 is tried before the steps are kept. The first try may meet a bad record too.
 COMPARISONS = 2
 
 
@@ -71,7 +71,7 @@ class Stage(enum.Enum):
 class LossHistory:
     """The recent losses of a script, without those of discarded steps."""
 
-    max_weighted = MAX_WEIGHTED  # the subclass for squared gradient norms overrides this
+    max_weighted = MAX_WEIGHTED
 
     def __init__(self) -> None:
         self.first: float | None = None  # the first finite loss, usually of the untrained model
@@ -112,14 +112,11 @@ class LossHistory:
         if not losses or loss <= max(losses):
             return False
         usual = median(losses)
-        # The excess over the largest recent loss must be JUMP times the spread of the recent
-        # losses, and JUMP times their median.
+        # For example, after 0.4, 0.5 and 0.4, a loss above 0.5 + JUMP * 0.4 is a jump.
         return loss - max(losses) > JUMP * max(max(losses) - usual, abs(usual))
 
     def on_undone(self, jump: float) -> None:
-        """Note that the guard has discarded steps, or reduced the optimizer's second moments,
-        because of this jump.
-        """
+        """Note that the guard has discarded steps or cut second moments because of this jump."""
         if jump <= self.max_weighted:
             self._has_undone_weighted = True
 
@@ -147,9 +144,7 @@ class Inquiry:
 
         - `earlier_losses`: the losses of good models;
         - `jump`: the loss that opened the inquiry, or None if a large update opened it;
-        - `has_bad_momentum`: the optimizer still has the momentum of an earlier accident, so it
-          proves nothing if a step spoils the good model;
-        - `is_recurring`: the result of `LossHistory.is_recurring` for the jump.
+        - `has_bad_momentum`: the optimizer still has the momentum of an earlier accident.
         """
         self.stage = Stage.WATCH
         self.jump = jump
@@ -163,14 +158,14 @@ class Inquiry:
 
     @property
     def is_single_batch(self) -> bool:
-        """Whether one loss was far above those that followed it."""
+        """Whether the peak loss is far above the latest one, so that one batch has caused it."""
         if self.jump is None or not self.watched:
             return False
         return max(self.jump, *self.watched) > MAX_RATIO * abs(self.watched[-1])
 
     @property
     def is_extreme(self) -> bool:
-        """Whether the jump is far beyond what a hard batch causes."""
+        """Whether the jump is extreme, compared with the largest earlier loss."""
         usual = max(map(abs, self._earlier_losses), default=0.0)
         return self.jump is not None and is_extreme(self.jump, usual)
 
@@ -196,9 +191,8 @@ class Inquiry:
             case Stage.WATCH:
                 self._watch(loss, steps_left, is_latest=is_latest, is_due=is_due)
             case Stage.GOOD:
-                # `loss` is the good model's. It raises the limit, if the new batches are hard. If
-                # the suspected model's last loss is now within the limit, this comparison has shown
-                # no harm.
+                # If the new batches are hard, the good model's loss is high too. It then raises
+                # `_limit`, so that the suspected model may no longer count as worse.
                 self._good_losses = [loss]
                 if not self._is_worse(self.watched[-1]):
                     self._compare_again(steps_left)
@@ -269,9 +263,8 @@ class Inquiry:
         self.stage = Stage.KEEP if is_over else Stage.GOOD
 
     def _limit(self) -> float:
-        """Compute the largest loss that noise can explain. It is the largest good loss plus a
-        margin. The margin is the spread of the good losses, and is wider if only few losses are
-        known.
+        """Return the largest loss that noise can explain: the largest good loss plus a margin. The
+        margin is the spread of the good losses, or more if only a few are known.
         """
         losses = self._earlier_losses + self._good_losses
         if not losses:
@@ -283,11 +276,9 @@ class Inquiry:
 
     def _is_worse(self, loss: float) -> bool:
         """Check whether a loss shows that its model is worse than the good models."""
-        # A small loss is harmless if the jump was moderate too, or if a rare class explains it.
         is_jump_moderate = (self.jump or 0.0) <= JUMP * MIN_SCALE
         if loss <= MIN_SCALE and (self._is_recurring or is_jump_moderate):
             return False
-        # If a good loss was 0 or negative, the loss may not measure an error.
         are_positive = all(earlier > 0 for earlier in self._earlier_losses + self._good_losses)
         return loss > self._limit() and (are_positive or self._is_far_from_jump(loss))
 
@@ -296,7 +287,7 @@ class Inquiry:
 
 
 def is_extreme(loss: float, usual: float) -> bool:
-    """Check whether a loss is far beyond what a heavy batch or a hard example causes."""
+    """Check whether a loss is far beyond what a hard batch causes."""
     return loss > max(MAX_RATIO**2 * usual, JUMP * MIN_SCALE)
 
 

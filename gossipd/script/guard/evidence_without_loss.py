@@ -59,14 +59,13 @@ class ChangeHistory:
     """How far a script's recent turns have moved the weights. These lengths are not squared."""
 
     def __init__(self) -> None:
-        # How far the weights had moved after the first step, and after the second step.
+        # The distance from the good model after the first step, and after the second step.
         self._first_distances: list[float] = []
         self._recent: deque[float] = deque(maxlen=RECENT_TURNS)  # each recent turn's change
         self._turns_since_discard = math.inf
 
     @property
     def _is_first_turn(self) -> bool:
-        """Whether there is no earlier turn to compare with."""
         return not self._recent
 
     @property
@@ -77,7 +76,7 @@ class ChangeHistory:
         return self._is_first_turn and len(self._first_distances) < 2
 
     def add_distance(self, distance: float) -> None:
-        """Note how far the steps so far have moved the weights."""
+        """Note the weights' current distance from the good model."""
         self._first_distances.append(distance)
 
     def add(self, change: float) -> None:
@@ -107,9 +106,8 @@ class ChangeHistory:
     def inquiry_into(
         self, change: float, norm: float, *, steps: int, has_gradients: bool
     ) -> StepInquiry | None:
-        """Open an inquiry into a turn that has moved the weights far, or return None if the size
-        has a harmless explanation. `change` is the distance moved in `steps` steps, and `norm` is
-        the norm of the weights.
+        """Open an inquiry into the large `change` of a turn with `steps` steps, or return None if
+        the change has a harmless explanation.
         """
         if not self._is_first_turn:
             # With gradients, `GradientInquiry` judges the turn. Without them, a warm-up or a
@@ -121,6 +119,7 @@ class ChangeHistory:
             # A new model may have a long way to go. Then its first step is long, and its second
             # step adds at least half as much. If the second step adds less, the first batch was
             # bad. Gradients cannot show that, because there is no earlier gradient to compare with.
+            # Otherwise the first step shows the usual length of a step.
             first, second = self._first_distances
             is_first_bad = first > max(norm, MIN_SCALE) and second < 1.5 * first
             is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
@@ -163,8 +162,8 @@ class GradientHistory(LossHistory):
         return is_extreme(loss, median(self.losses))
 
     def was_first_a_jump(self, loss: float) -> bool:
-        # Count a small second gradient as larger than it is, because a healthy run's first
-        # gradients may fall quickly.
+        # A healthy run's first gradients may fall quickly, so the first one must be larger than a
+        # first loss to count as a jump.
         return loss > 0 and super().was_first_a_jump(max(loss, JUMP * MIN_SCALE))
 
 
@@ -188,7 +187,7 @@ class GradientInquiry(Inquiry):
 
     @property
     def is_single_batch(self) -> bool:
-        if not self._earlier_losses:  # a healthy run's first gradients may fall quickly
+        if not self._earlier_losses:  # a stricter test, as in `was_first_a_jump`
             return bool(self.watched) and is_extreme(self.jump, max(self.watched))
         return super().is_single_batch
 
@@ -221,11 +220,9 @@ class GradientInquiry(Inquiry):
             return False
         if self._is_wrecked():
             return True
-        # Large gradients count only with a second sign: a far movement, or a single extreme batch.
         has_moved = self.movement is Movement.FAR and bool(self._earlier_losses)
         if not has_moved and not self.is_single_batch:
             return False
-        # This gradient and each of the last watched gradients must exceed the limit.
         limit = max(self._limit(), MIN_SCALE) if self._is_recurring else self._limit()
         return min(loss, *self.watched[-WATCHED_STEPS:]) > limit
 
@@ -236,10 +233,7 @@ class StepInquiry(GradientInquiry):
     def __init__(
         self, change: float, movement: Movement, *, usual_change: float, steps: int
     ) -> None:
-        """`change` is the distance that the weights have moved in a turn of `steps` steps, and
-        `usual_change` is that distance for a normal turn.
-        """
-        # The squared length of a normal turn's mean step takes the place of the earlier losses, and
+        # The squared length of a usual turn's mean step takes the place of the earlier losses, and
         # the squared length of this turn's mean step takes the place of the jump.
         super().__init__([(usual_change / steps) ** 2], (change / steps) ** 2, movement)
         self._distance = change  # of the suspected model from the good one

@@ -4,8 +4,7 @@ Rules kept here:
 - the gradients are the script's own: after unscaling and clipping, and before `scaffold`'s
   correction. They are only read;
 - a step starts a few kernels for each device and dtype, and does not wait for them;
-- of several optimizers, devices or calls of a closure, the largest norm counts;
-- a step that GradScaler skips has no norm, and neither have the trial points of a line search.
+- of several optimizers, devices or calls of a closure, the largest norm counts.
 """
 
 from __future__ import annotations

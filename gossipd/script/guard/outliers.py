@@ -65,13 +65,11 @@ class _Turn:
     earlier_losses: list[float]  # the losses of earlier turns
     checked_steps: int = 0  # the turn's number of steps at the last check
     has_loss: bool = False  # whether the script has reported a loss in this turn
-    # Whether `_judge_change` has checked how far the turn has moved the weights.
     is_change_judged: bool = False
     # False once the weights have a NaN or an infinity. The guard then stops judging the turn,
     # because the learner discards it anyway.
     is_finite: bool = True
-    # Whether the turn's change is gross and still undecided. Only then, or for suspected running
-    # statistics, may the guard ask for steps beyond the run's end.
+    # Whether the turn's change is gross, and the evidence so far cannot decide about it.
     is_gross: bool = False
 
 
@@ -102,8 +100,8 @@ class ScriptGuard:
         self._inquiry: Inquiry | None = None
         # The suspected model, set aside while the script has the good model; otherwise None.
         self._suspect: SuspectedModel | None = None
-        # The guard cannot reset the momentum of an optimizer that it does not know. For this many
-        # further steps, that momentum may still hold the gradient of a discarded batch.
+        # The guard cannot reset the momentum of an optimizer that it does not know. That momentum
+        # may hold the gradient of a discarded batch for this many further steps.
         self._bad_momentum_steps = 0
 
     @property
@@ -119,9 +117,7 @@ class ScriptGuard:
         return self._inquiry is not None or self._turn.statistics.is_suspected
 
     def begin_turn(self, attachment: Attachment, norm: float) -> None:
-        """Begin to watch a turn. `attachment` gives access to the learner's copy of the model, and
-        `norm` is the norm of that copy's parameters.
-        """
+        """Begin to watch a turn. `norm` is the norm of the good model's parameters."""
         statistics = RunningStatistics(self._trained.modules, self._ranks)
         self._turn = _Turn(attachment, norm, statistics, self._history.losses)
         self._history.begin_turn()
@@ -129,9 +125,7 @@ class ScriptGuard:
         self._recovery.find_optimizers()
 
     def end_turn(self, change: float | None = None) -> None:
-        """Reset the state of the turn. `change` is the distance that the parameters have moved, or
-        None if the learner does not get the turn's weights.
-        """
+        """Reset the turn's state. `change` is None if the learner does not get the weights."""
         if change is not None:
             self._turn_changes.add(change)
         self._turn = None
@@ -157,19 +151,15 @@ class ScriptGuard:
         # has skipped are subtracted only when they become known.
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
-        # Before the first turn has ended, the good size of the second moments is the size after the
-        # first step. `distrust_first_step` withdraws it if that step may have been the accident.
+        # The first turn has no earlier turn to compare with, so its first steps are measured.
         self._recovery.measure_first_step()
-        # In the first turn, there is no earlier turn to compare with. Measure the first two steps
-        # instead.
         if self._turn_changes.needs_distance:
             self._turn_changes.add_distance(self._change(turn))
         # Near the run's end, a later check would leave no steps for an inquiry.
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
         if not needs_check and not self._signals.is_free_to_read:
             return
-        # First check: each step's loss. Several steps may be read at once, but the model can be
-        # switched only after the latest step. `is_due` means that the turn would end now.
+        # First check: the loss of each step since the last reading.
         steps_left = self._steps_left(turn, turn_left, run_left)
         values = self._read(turn)
         for number, value in enumerate(values, 1):
@@ -231,21 +221,16 @@ class ScriptGuard:
         return self._uses_gradients and self._signals.steps_since_gradient < turn.checked_steps / 2
 
     def _change(self, turn: _Turn) -> float:
-        """Return the distance of the script's parameters from the last good model. All processes
-        get the same number.
-        """
+        """Return the turn's change so far. All processes get the same number."""
         return self._ranks.largest([self._recovery.change(turn.attachment)])[0]
 
     def _movement(self, turn: _Turn) -> Movement:
-        """Classify the turn's change so far."""
         return self._turn_changes.movement(self._change(turn), turn.norm)
 
     def _judge(
         self, turn: _Turn, value: float, steps_left: int, *, is_latest: bool, is_due: bool
     ) -> None:
-        """Pass one step's loss or squared gradient norm to the open inquiry, or open an inquiry if
-        the value is a jump.
-        """
+        """Pass a value from `_read` to the open inquiry, or open an inquiry if it is a jump."""
         self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
         # Infinity also stands for NaN. Such a loss need not have spoilt the weights, so check them.
         if value == math.inf and turn.is_finite and self._suspect is None:
@@ -255,9 +240,8 @@ class ScriptGuard:
             self._history.forget_turn()
             return
         if self._inquiry is None:
-            # The run's first value has nothing to be compared with. It is recognized as a jump only
-            # now, because the second value is far lower. The inquiry has no earlier good values,
-            # and gets the second value below. The history forgets the first value.
+            # A jump in the run's first step shows only when the second value is far lower. Its
+            # inquiry has no earlier good values, and gets this value as its first watched one.
             if self._history.was_first_a_jump(value):
                 self._open_inquiry(turn, [], self._history.first)
                 self._history = type(self._history)()
@@ -288,8 +272,7 @@ class ScriptGuard:
         change = self._change(turn)
         is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
-        # Decide whether the guard may ask for steps beyond the run's end. That needs a gross
-        # change, and a suspicion that the evidence so far cannot settle.
+        # Decide whether the guard may ask for steps beyond the run's end.
         if inquiry is None:
             is_undecided = is_large
         else:
@@ -309,9 +292,6 @@ class ScriptGuard:
             self._inquire_by_losses(turn)
 
     def _inquire_by_steps(self, turn: _Turn, change: float) -> None:
-        """Open an inquiry into a large change of a script without losses, unless the change has a
-        harmless explanation. The inquiry compares the lengths of further steps.
-        """
         inquiry = self._turn_changes.inquiry_into(
             change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
         )
@@ -332,9 +312,6 @@ class ScriptGuard:
         self._open_inquiry(turn, good_losses, None)
 
     def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
-        """Open an inquiry. `earlier` has the values of good models. `jump` is the suspicious value,
-        or None if the turn's large change is the reason.
-        """
         is_recurring = jump is not None and self._history.is_recurring(jump)
         if self._uses_gradients and jump is not None:
             self._inquiry = GradientInquiry(
@@ -353,8 +330,6 @@ class ScriptGuard:
         """Give the script the model that the inquiry's stage needs. If the stage is final, close
         the inquiry, and discard or keep the steps.
         """
-        # Load the good model: for a comparison (GOOD), which first saves the suspected model, or
-        # to discard the steps (WORSE).
         if inquiry.stage in (Stage.GOOD, Stage.WORSE):
             if self._suspect is None and inquiry.stage is Stage.GOOD:
                 self._suspect = self._recovery.set_aside(turn.attachment)
@@ -381,8 +356,7 @@ class ScriptGuard:
         self.finding = "worse"
         self._turn_changes.on_discard()
         self._history.forget_turn()
-        # Remember the jump. If a moderate one recurs, it is taken for a rare class with a large
-        # class weight, which has to be learnt. A `StepInquiry` has no loss or gradient to remember.
+        # Remember the jump, to notice if it recurs. A `StepInquiry`'s jump is no loss or gradient.
         if inquiry.jump is not None and not isinstance(inquiry, StepInquiry):
             self._history.on_undone(inquiry.jump)
         elif not turn.earlier_losses:
@@ -393,18 +367,15 @@ class ScriptGuard:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 
     def _keep(self, inquiry: Inquiry) -> None:
-        """Keep the steps. After a single extreme batch, also repair the optimizer's second
-        moments.
-        """
+        """Keep the steps. After a single extreme batch, also cut the second moments."""
         if inquiry.stage is Stage.UNKNOWN:
             self.finding = self.finding or "unknown"
-        # A huge gradient inflates Adam's second moments, which would make later steps tiny. The
-        # jump is kept out of the history, so that the same batch is noticed when it comes again.
         if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():
             assert inquiry.jump is not None
             self._history.on_undone(inquiry.jump)
             self.finding = self.finding or "moments"
             self.has_interfered = True
+            # Keep the jump out of the history, so that the same batch is noticed again.
             self._history.add(inquiry.watched[-1])
             return
         for value in inquiry.accepted:

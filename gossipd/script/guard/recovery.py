@@ -4,9 +4,8 @@ The learner has the good model, so the script copies only the tensors that are t
 exchanged. During an inquiry, it also copies the suspected model and the state of its optimizers.
 All copies are on the CPU.
 
-The learner judges each turn too. `measure` gives it the norms for that: of the turn's change, of
-the second moments, and of BatchNorm's statistics. If the learner accepts the turn, `keep` makes the
-measured state the good one. Otherwise `undo` is called.
+The learner judges each turn too, by the norms from `measure`. If it accepts the turn, `keep` makes
+the measured state the good one. Otherwise `undo` is called.
 
 Rules kept here:
 - an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
@@ -161,9 +160,7 @@ class Recovery:
         )
 
     def forget_change(self) -> None:
-        """Drop the cached distance, because the script may have changed its weights since its last
-        step.
-        """
+        """Drop the cached distance. The script may have changed its weights since its last step."""
         self._change = None
 
     def measure(self, attachment: Attachment) -> Message:
@@ -213,9 +210,7 @@ class Recovery:
             self._are_good_moments_from_first_step = True
 
     def distrust_first_step(self) -> None:
-        """Forget the second moments from the first step, because that step may have been an
-        accident.
-        """
+        """Forget the second moments from the first step, which may have been an accident."""
         if self._are_good_moments_from_first_step:
             self._good_moments = {}
 
@@ -258,13 +253,12 @@ class Recovery:
         make_equal(self._optimizers)
 
     def cut_moments(self) -> bool:
-        """Cut second moments that have jumped, and the momentum with them, so that the next step
-        stays the same. Returns whether they had jumped. All processes call this."""
+        """Cut the second moments if they have jumped, and return whether they had. All processes
+        call this."""
         self._measure_moments()
         limits = [self._moment_limit(key) for key in self._moments]
         current, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
-        # Compare on the scale of gradients. The moments have jumped only if they are JUMP times
-        # their good size, and also large in absolute terms.
+        # JUMP and MIN_SCALE are meant for gradients, and second moments are their squares.
         if math.sqrt(current) <= max(JUMP * math.sqrt(good), MIN_SCALE):
             return False
         if not self._good_moments:  # there is no good size to cut to, so reset the state
@@ -288,9 +282,7 @@ class Recovery:
         self._repair_optimizers()
 
     def _repair_optimizers(self) -> None:
-        """Remove the traces of discarded steps from the optimizers: drop the momentum, and repair
-        all other state.
-        """
+        """Remove the traces of discarded steps from the optimizers."""
         if self._optimizers is None:
             return
         drop_momentum(self._optimizers.all)
@@ -328,12 +320,12 @@ class Recovery:
         return growth * self._good_moments.get(key, 0.0)
 
     def _take_rate(self, exchanged: set[int]) -> float:
-        """Return the sum over the parameter groups of: the turn's mean learning rate times the
-        square root of the number of trained values. Then reset the sums of the rates.
+        """Estimate the length of one step in the `exchanged` weights, and reset the rates' sums.
 
-        The result is about the length of one step of Adam. So the learner's limit for a turn's
-        change also grows when a script begins to train layers that were exchanged all along.
-        `exchanged` has the ids of the weights that count.
+        Adam moves each value by about the learning rate, so n values move by rate · √n. This is
+        added up over the parameter groups, with each group's mean rate in the turn. The learner
+        scales its limit for a turn's change by it, so the limit also grows if a script unfreezes
+        layers.
         """
         total = 0.0
         for number, group in enumerate(self._groups()):
@@ -371,8 +363,7 @@ class Recovery:
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()
-        # `exchanged` has the parameters first, and then the buffers. If the job exchanges no
-        # buffers, the learner does not have them, so they must be copied here.
+        # `exchanged` has the parameters and then the buffers, even if the job exchanges no buffers.
         if not attachment.welcome.exchanges_buffers:
             tensors += exchanged[len(trained.weights.parameters) :]
             exchanged = exchanged[: len(trained.weights.parameters)]

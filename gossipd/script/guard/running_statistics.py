@@ -63,11 +63,11 @@ class RunningStatistics:
         return True
 
     def drop_suspicion(self) -> None:
-        """Drop a suspicion, because the next check will not be of the very next step."""
+        """Drop a suspicion. Only the step right after the jump can decide it, so call this if
+        `check` will miss that step."""
         self._suspected = []
 
     def _keep(self, variances: list[float]) -> None:
-        """Take the current statistics as the good ones, and copy them."""
         self._good = variances
         self._copies = clones([local_shard(tensor) for tensor in running_statistics(self._layers)])
 

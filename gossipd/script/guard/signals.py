@@ -85,7 +85,8 @@ class StepSignals:
         self._norms.is_on = self._missing_losses + self._unread_steps > len(self._losses)
 
     def read(self) -> Readings:
-        """Read the new values; gradients only if losses are lacking. All processes call this."""
+        """Read the new losses, and the gradients if `lacks_losses`. All processes call
+        this."""
         losses = self._read_losses()
         missing = self._unread_steps - len(losses)
         self._missing_losses = max(0, self._missing_losses + missing)
@@ -94,7 +95,7 @@ class StepSignals:
         if self._steps_with_loss >= RECENT_STEPS:
             self._missing_losses = 0
         gradients = self._read_gradients() if self.lacks_losses else []
-        # Keep the first gradient without a loss, because the next loss may be missing too.
+        # One loss is missing. Keep that step's gradient, in case the next loss is missing too.
         is_undecided = missing > 0 and not self.lacks_losses
         self._gradients = self._gradients[-1:] if is_undecided else []
         return Readings(losses, gradients)
@@ -109,8 +110,7 @@ class StepSignals:
         return self._ranks.largest(losses)
 
     def _read_gradients(self) -> list[float]:
-        # Read all values at once, and take each step's largest over the devices. A step without a
-        # measured gradient gives −inf, and is left out of the result.
+        """Return each step's largest value over the devices. Steps without a value are left out."""
         values = iter(read_scalars(list(chain.from_iterable(self._gradients))))
         squares = [max(islice(values, len(parts)), default=-math.inf) for parts in self._gradients]
         squares = self._ranks.largest(squares)

@@ -4,10 +4,11 @@
 again whenever a value that it has read changes. So each gossipd function that a training step calls
 is wrapped in `uncompiled`.
 
-Only this module uses undocumented parts of the compiler: `skip_code`, `_disable_dynamo` and
-`Module._compiled_call_impl`. `watching_calls` needs the last one to report a model's inputs. The
-documented forward hooks cannot replace it: the compiler notices a global forward hook, and a hook
+`watching_calls` reports a model's inputs, by replacing `Module._compiled_call_impl` for a while.
+The documented forward hooks cannot do that: the compiler notices a global forward hook, and a hook
 on a single module gets into the copies and the TorchScript that a script saves.
+
+That attribute, `skip_code` and `_disable_dynamo` are undocumented, so only this module uses them.
 """
 
 from __future__ import annotations
@@ -49,8 +50,7 @@ def uncompiled_lazily(function: F) -> F:
 
 
 def passed_over(function: F) -> F:
-    """Keep the compiler from beginning a graph in this function, but not in the code that it
-    calls."""
+    """Make the compiler skip this function itself. It may still compile what the function calls."""
     if _is_loaded():
         sys.modules["torch._dynamo"].eval_frame.skip_code(function.__code__)
     return function
@@ -85,7 +85,7 @@ def watching_calls(module: Any, on_call: OnCall) -> Iterator[None]:
 
 @contextlib.contextmanager
 def _divert_instance(module: Any) -> Iterator[None]:
-    # Intercept the calls of one module that was compiled in place.
+    """Intercept the calls of one module that was compiled in place."""
     compiled = vars(module)[CALL_ATTRIBUTE]
     vars(module)[CALL_ATTRIBUTE] = functools.partial(_report_and_call, module, _compiled=compiled)
     try:

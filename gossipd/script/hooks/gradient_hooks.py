@@ -30,12 +30,10 @@ class GradientHooks:
         on_gradients: Callable[[Any], None],
         on_stepped: Callable[[], None] = lambda: None,
     ) -> None:
-        """`on_gradients` is called with the optimizer when its gradients are ready. `on_stepped` is
-        called after the optimizer's step.
+        """`on_gradients` gets the optimizer, and `on_stepped` is called after its step.
 
-        Both must be bound methods. They are held by weak references, so the hooks do not keep the
-        methods' object alive. That object must store this `GradientHooks`, or it is
-        garbage-collected.
+        Bound methods are held by weak references, so the hooks do not keep their object alive. The
+        caller must store this `GradientHooks`, or it is garbage-collected and the hooks end.
         """
         self._optimizers = optimizers
         self._on_gradients = weakly(on_gradients)
@@ -62,10 +60,7 @@ class GradientHooks:
     def _open_step(
         self, optimizer: Any, arguments: tuple[Any, ...], options: dict[str, Any]
     ) -> Arguments | None:
-        """The pre-hook of `step`. It calls `on_gradients` now, or, if `step` has a closure, wraps
-        the closure. As PyTorch defines for pre-hooks, it returns new arguments for `step`, or None
-        to leave them unchanged.
-        """
+        """The pre-hook of `step`. It returns new arguments for `step`, or None to keep them."""
         # Hooks run twice if `step` calls the `step` of a base class.
         if id(optimizer) in self._stepping:
             return None
@@ -86,7 +81,6 @@ class GradientHooks:
         self._on_stepped()
 
     def _wrap_closure(self, optimizer: Any, closure: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a closure that runs `closure` and then calls `on_gradients`."""
         # The step may run under `torch.compile`, which must not trace gossipd's callback.
         on_gradients = uncompiled(self._on_gradients)
 
@@ -95,5 +89,4 @@ class GradientHooks:
             on_gradients(optimizer)
             return loss
 
-        # `torch.compile` skips the wrapper's own frame, but may still compile the script's closure.
         return passed_over(followed_closure)

@@ -50,9 +50,7 @@ def watch_later_steps(
 
 
 def claim_steps(optimizers: Sequence[Any]) -> None:
-    """Stop watching these optimizers, and any that the script makes later, because the script has
-    attached a new peer with them.
-    """
+    """Stop watching these optimizers, and any new ones, because the script has attached again."""
     for watcher in _watchers.copy():
         watcher.optimizers.difference_update(optimizers)
         watcher.modules = weakref.WeakSet()  # another thread may be reading the old set

@@ -10,9 +10,9 @@ Rules kept here:
   change the weights after the inner step;
 - during a step, the weights may be at a trial point, and must not be exchanged. That happens in
   sharpness-aware minimization (SAM), and in the line search of LBFGS;
-- GradScaler also calls fused optimizers for steps to skip, and only the device knows which steps
-  these are. The skipped steps are counted on the device, and that count is read when a turn seems
-  to be complete;
+- a fused optimizer is called even for a step that GradScaler skips, and only the device knows that
+  it was skipped. So such a step is reported too. The skipped steps are counted on the device, and
+  the caller subtracts them when a turn seems to be complete (`take_skipped`);
 - of several nests, only the steps of the last one are counted: an exchange between the two steps of
   a GAN would change weights that the next backward pass needs;
 - an optimizer that the script makes later replaces the known optimizer of the same weights.
@@ -49,8 +49,10 @@ TRANSPARENT_PACKAGES = (
 )
 # Methods with which SAM and its variants move the weights to a trial point.
 PERTURBING_METHODS = ("first_step", "ascent_step")
-# A new optimizer that trains other weights of the model than the known optimizers is counted after
-# this many steps in a row. A guess: the critic of a Wasserstein GAN takes up to 100 steps in a row.
+# A new optimizer may train weights of the model that no known optimizer trains. After this many
+# steps in a row, it replaces the counted one. A guess: a Wasserstein GAN's critic takes up to 100
+# in a
+# row.
 PATIENCE = 200
 # The keys of the momentum in an optimizer's state, as torch names them.
 MOMENTUM_KEYS = ("momentum_buffer", "exp_avg")
@@ -65,7 +67,6 @@ class Optimizers:
             optimizers = list(optimizers.values())
         elif not isinstance(optimizers, list | tuple):
             optimizers = [optimizers]
-        # One nest for each of the script's optimizers. The last nest's steps are counted.
         self._nests = [nest_of(optimizer) for optimizer in optimizers]
         if not self._nests:
             raise TypeError("attach got an empty list of optimizers")
@@ -103,9 +104,7 @@ class Optimizers:
 
     @property
     def may_be_captured(self) -> bool:
-        """Whether an optimizer is made for CUDA graphs and has taken steps, perhaps inside such a
-        graph.
-        """
+        """Whether an optimizer that is made for CUDA graphs has taken steps, perhaps in a graph."""
         used = (optimizer for optimizer in self.all if getattr(optimizer, "state", None))
         return any(
             group.get("capturable") for optimizer in used for group in optimizer.param_groups
@@ -151,8 +150,6 @@ class Optimizers:
         streak = self._streaks.get(optimizer, 0) + 1
         self._streaks[optimizer] = streak
         self._has_streaks = True
-        # An unknown optimizer is examined twice: at its second step in a row, and again after
-        # PATIENCE steps in a row if it has replaced no optimizer the first time.
         if streak in (2, PATIENCE):
             self._examine(optimizer, streak)
 
@@ -163,11 +160,9 @@ class Optimizers:
         nest = nest_of(optimizer)
         model_ids = {id(weight) for weight in self._weights()}
         trained_ids = weights_in(nest)
-        # It trains no weight of the attached model, so ignore it from now on.
         if not model_ids & trained_ids:
             self._known.update(nest)
             return
-        # It can replace the nests that train some of the same weights.
         counted_index = len(self._nests) - 1
         ids_by_nest = [weights_in(known) & model_ids for known in self._nests]
         replaceable_nests = [

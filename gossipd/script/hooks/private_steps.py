@@ -89,7 +89,7 @@ class UnusedBatches:
         self._sizes = Counter[int]()
 
     def add(self, records: int) -> None:
-        """Note that the data loader has drawn a batch with this number of records."""
+        """Note that the data loader has drawn a batch."""
         self._sizes[records] += 1
 
     def use(self, records: int) -> None:
@@ -114,7 +114,7 @@ class PrivateSteps:
         self._batches = batches
         self._records = 0  # in the parts of the current batch so far
         self._is_noisy = False  # whether the gradients are those of a noisy step
-        # For each tensor that the optimizer does not train: its name, itself, and a copy of it.
+        # Each entry has a name, the tensor, and its copy.
         self._untrained_copies: list[tuple[str, Tensor, Tensor]] = []
         self._printed: set[str] = set()
         self._freeze_batch_norm_statistics()
@@ -176,9 +176,7 @@ class PrivateSteps:
         ]
 
     def check(self) -> None:
-        """Raise Refused if a tensor that the optimizer does not train has changed since
-        `begin_turn`.
-        """
+        """Raise Refused if a tensor that `begin_turn` has remembered has changed."""
         for name, tensor, copy in self._untrained_copies:
             if not comparable(tensor).equal(copy.to(tensor.device)):
                 raise Refused(CHANGED.format(name))

@@ -8,7 +8,7 @@ Rules kept here:
   inside a hook. So new hooks are only noted at first. They are registered in order, and dead hooks
   are removed, when the optimizer's next step begins;
 - gossipd's pre-hooks run after the script's pre-hooks, which may mask gradients or save weights;
-- one global pre-hook for all optimizers does this bookkeeping, and stays until the process ends.
+- one global pre-hook for all optimizers does this bookkeeping.
 """
 
 from __future__ import annotations
@@ -41,7 +41,6 @@ class StepListener(Protocol):
 class _Hook:
     # Returns the bound method, or None once its object is gone.
     method: Callable[[], Method | None]
-    # True for a pre-hook, false for a post-hook.
     is_before: bool
     handle: RemovableHandle | None = None  # once it is registered
 
@@ -66,7 +65,8 @@ def runs_hooks(optimizer: Any) -> bool:
 
 
 def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> None:
-    """Add a pre-hook and a post-hook with torch's arguments, unless the optimizer has them."""
+    """Note a pre-hook and a post-hook for `update_hooks`, unless the optimizer has them already.
+    They get the arguments of torch's step hooks."""
     _hook_all_optimizers()
     hooks = _hooks.setdefault(optimizer, [])
     for method, is_before in ((before, True), (after, False)):
@@ -139,9 +139,7 @@ def weakly(method: Method) -> Method:
 
 @functools.cache
 def _hook_all_optimizers() -> None:
-    """Register the global pre-hook, once. It is never removed: torch fails if its hooks change
-    while another thread steps.
-    """
+    """Register the global pre-hook for good. Removing it could break another thread's step."""
     from torch.optim.optimizer import register_optimizer_step_pre_hook
 
     register_optimizer_step_pre_hook(uncompiled_lazily(_gossipd_hook_needs_fullgraph_false))
