@@ -6,15 +6,14 @@ ClientApp, and gossipd's exchange replaces the strategy's aggregation.
 Rules kept here:
 - every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
 - all code of the server runs with random generators of its own (`gossipd.flower.generators`);
-- the server's evaluation, and the server's code after the rounds, run only at a peer with the first
-  part of the data. A real peer's own data count as that part. So this code runs at every real peer,
-  but only once in a trial, whose peers would otherwise write the same files. The laboratory shows
-  no output, and skips the evaluation;
+- the server's evaluation, and its code after the rounds, run at every real peer. In a trial, they
+  run only at the peer with the first part of the data, because all peers would write the same
+  files. The laboratory shows no output, and skips the evaluation;
 - a failure of the server's evaluation does not end the training, because some peers may lack the
   data for it;
-- `scaffold` corrects the gradients only on request. An app's rounds are whole epochs. If the
-  learning rate is already near the limit for FedAvg, the correction then keeps the model from
-  learning at all.
+- `scaffold` corrects the gradients only on request. An app's rounds are whole epochs. With such
+  long rounds, and a learning rate near the largest that FedAvg tolerates, a corrected model does
+  not learn at all.
 """
 
 from __future__ import annotations
@@ -123,7 +122,6 @@ def _train(
             protections.check_unmasked()
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
-    # The initial parameters are the strategy's, or else the client's own.
     client = _ServedClient(app, strategy, generators)
     calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
     with generators.swapped():
@@ -142,8 +140,8 @@ def _train(
         alone=is_alone(),
     )
     with contextlib.closing(peer):
-        # As in Flower, the server evaluates before the first round and after each round. A peer
-        # that joins late starts after round 0.
+        # As in Flower, the server evaluates before the first round and after each round. If this
+        # peer joins late, some rounds are done already.
         rounds_done = peer.rounds if peer.finished else max(0, peer.round - 1)
         with signs_of_work(peer):
             client.evaluate_at_server(training.parameters.for_client(), rounds_done)
@@ -200,9 +198,7 @@ class _ServedClient:
         return result
 
     def evaluate_at_server(self, arrays: Named, round: int) -> None:
-        """Call the ServerApp's own evaluation, and print its metrics. They are not sent to other
-        peers.
-        """
+        """Call the ServerApp's own evaluation, and print its metrics. They stay at this peer."""
         if not self._evaluates_at_server:
             return
         try:

@@ -1,8 +1,4 @@
-"""Calls a Flower client in place of Flower's server.
-
-This passes each round's config, converts the client's metrics to numbers, and adds hints to its
-errors.
-"""
+"""Calls a Flower client in place of Flower's server, with each round's config."""
 
 from __future__ import annotations
 
@@ -24,14 +20,13 @@ NO_PARAMETERS = (
 
 
 class Calls:
-    """Calls a client with its config, and explains what Flower's server would have provided."""
+    """Calls a client, adds hints to its errors, and converts its metrics to numbers."""
 
     def __init__(
         self, client: Client, config: Configs, evaluate_config: Configs, *, key_remedy: str
     ) -> None:
-        """`config` is for `fit`, and `evaluate_config` for `evaluate`. `key_remedy` is the hint
-        that is added to a KeyError of the client. It tells the user how to supply the missing key,
-        and has the placeholder `{key}`.
+        """`config` is for `fit`, and `evaluate_config` for `evaluate`. `key_remedy` is added to a
+        KeyError of the client, and tells the user how to supply the missing `{key}`.
         """
         self._key_remedy = key_remedy
         self._client = client
@@ -40,9 +35,7 @@ class Calls:
         self._printed: set[str] = set()
 
     def first(self) -> Named:
-        """Return the client's initial parameters, or an empty dictionary if it has no parameters
-        before its first `fit`.
-        """
+        """Return the client's initial parameters; {} if it has none before its first `fit`."""
         try:
             with self._missing_keys_explained():
                 return self._client.first()

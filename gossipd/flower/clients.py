@@ -51,8 +51,7 @@ class Client(Protocol):
 
 
 def client_of(client: Any, *, node_config: Config, run_config: Config) -> Client:
-    """Wrap a NumPyClient, a Client, a ClientApp or a client_fn. Raises Refused for anything
-    else."""
+    """Wrap any kind of Flower client. Raises Refused for other objects."""
     client = getattr(client, "numpy_client", client)  # the result of to_client()
     kinds = {kind.__name__ for kind in type(client).__mro__ if kind.__module__.startswith("flwr.")}
     if "ClientApp" in kinds:
@@ -150,11 +149,10 @@ class App:
     def answer_fit(
         self, request: Request, arrays: Named, round: int, *, count_key: str = COUNT
     ) -> Result:
-        """Let the app train. `arrays` are those in the request, and `count_key` is the metric with
-        the number of examples."""
+        """Let the app train. The result's arrays are ordered like the request's `arrays`."""
         reply = self._ask(request, round)
         new = _arrays(reply)
-        if new.keys() == arrays.keys():  # messages name their arrays, in any order
+        if new.keys() == arrays.keys():  # a reply may list them in any order
             new = {name: new[name] for name in arrays}
         return Result(new, *self._count_and_metrics(reply, "fitres", count_key))
 

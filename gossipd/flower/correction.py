@@ -55,12 +55,7 @@ AMBIGUOUS = "several arrays have the values of one weight, as with tied weights"
 
 @dataclass
 class _FitOptimizer:
-    """What is known about the optimizer of the current fit.
-
-    - `weights`: the tensors that the optimizer trains;
-    - `candidates`: for each weight, the positions of the exchanged arrays that may match it;
-    - `correction`: the object that corrects the optimizer's gradients.
-    """
+    """The optimizer of the current fit. `candidates` has a list for each of its `weights`."""
 
     optimizer: Any
     weights: list[Tensor]
@@ -88,7 +83,6 @@ class FitCorrection:
         self._correction_and_lookahead: Array | None = None
         self._mean: Array | None = None  # the last fit's mean gradient, float32 [values]
         self._printed_reasons: set[str] = set()
-        # Within a fit:
         # The arrays from which the current fit starts; None between fits.
         self._start: list[Array] | None = None
         self._fit_optimizer: _FitOptimizer | None = None  # None before the fit's first step
@@ -96,8 +90,8 @@ class FitCorrection:
         self._obstacle = ""
 
     def begin_turn(self, shared: memoryview | None, *, in_place: Segments | None = None) -> None:
-        """Correct the next fit. `shared` is the memory in which the learner has put the correction
-        and the lookahead; None means zeros. They are copied, so `in_place` is not used.
+        """Correct the next fit. `shared` has the correction and the lookahead; None means zeros.
+        They are copied, so `in_place` is not used.
         """
         self._is_wanted = True
         self._correction_and_lookahead = (
@@ -193,9 +187,7 @@ class FitCorrection:
         return np.concatenate(parts, axis=1).reshape(-1).data
 
     def _end_fit(self, returned: list[Array]) -> None:
-        """Keep the mean gradient of a fit, or report why it cannot be used. `returned` has the
-        arrays that the fit has returned.
-        """
+        """Keep the mean gradient of a fit, or report why it cannot be used."""
         self.optimizer_kind = ""
         reason = self._obstacle or self._keep_mean(returned)
         if self._is_early_fit:
@@ -205,9 +197,7 @@ class FitCorrection:
             say(f"this round's model is only averaged, as by FedAvg, because {reason}")
 
     def _keep_mean(self, returned: list[Array]) -> str:
-        """Match the weights to the `returned` arrays, and store the mean gradient in the arrays'
-        order. Returns the reason if that fails, else ''.
-        """
+        """Store the matches and the mean gradient. Returns why that is not possible, or ''."""
         fitted = self._fit_optimizer
         start = self._start
         if fitted is None or start is None:
@@ -251,9 +241,7 @@ class FitCorrection:
 def _equal_arrays(
     weights: list[Tensor], candidates: list[list[int]], arrays: list[Array]
 ) -> list[list[int]]:
-    """For each weight, keep only the candidate positions whose array has the weight's shape and
-    values.
-    """
+    """For each weight, return the candidates whose array equals it."""
     equal = []
     for weight, positions in zip(weights, candidates, strict=True):
         values = weight.detach().cpu().float().numpy()

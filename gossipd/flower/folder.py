@@ -37,7 +37,6 @@ class NoFlowerApp(Refused):
 class AppFolder:
     """A Flower app, as its pyproject.toml describes it.
 
-    - `path`: the app's folder;
     - `server_app`, `client_app`: references such as "package.module:app";
     - `run_config`: the default values from [tool.flwr.app.config]. As in Flower, a key has dots
       between the names of nested tables.
@@ -62,7 +61,6 @@ class AppFolder:
             )
             raise
         try:
-            # The part after the colon may be a dotted path of attributes.
             return functools.reduce(getattr, attributes.split("."), module)
         except AttributeError:
             raise Refused(

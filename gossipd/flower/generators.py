@@ -1,14 +1,16 @@
 """Gives a ServerApp global random generators of its own, as its own process does under Flower.
 
 A client may draw the noise of differential privacy from the global generators of Python, NumPy or
-PyTorch. A seed in the server's code is public, and so are the first weights that it draws.
+PyTorch, so their states must stay secret. But a seed in the server's code is public, and so are the
+first weights that the server draws. With shared generators, others could compute the noise.
 
 The client keeps the generators of the process, which each library starts from the system's entropy.
 While the server's code runs, their states are swapped with the server's.
 
 Rules kept here:
-- no side's numbers follow from those of the other;
-- this module neither imports PyTorch nor starts a GPU, because the app may first set variables.
+- the numbers of one side, client or server, do not reveal those of the other;
+- this module neither imports PyTorch nor starts a GPU, because the app may first want to set
+  environment variables.
 """
 
 from __future__ import annotations
@@ -36,8 +38,8 @@ class Generators:
     def __init__(self) -> None:
         """Seed each of the server's generators with a hash of the client's state.
 
-        A module that both apps import runs only once, with the client. If it sets a seed, the
-        server's numbers still repeat.
+        A module that both apps import runs only once, with the client's generators. If it sets a
+        seed, the hash makes the server's numbers reproducible too.
         """
         client = _States.read()
         random.seed(_hash(client.python))
@@ -63,7 +65,7 @@ class Generators:
 
 
 def seed_simulated_client(index: int) -> None:
-    """Give an owner in the laboratory numbers of its own. All begin with the run's seed there."""
+    """Reseed a simulated peer by its index. In the laboratory, all begin with the same seed."""
     seed = _hash((random.getstate(), index))
     random.seed(seed)
     numpy.random.seed(seed % 2**32)
@@ -122,8 +124,7 @@ class _TorchStates:
         return cls(torch.initial_seed(), torch.get_rng_state(), gpus)
 
     def write(self, torch: Any) -> None:
-        # This is for GPUs that this side has not used yet. PyTorch keeps the last seed for them,
-        # which may be the other side's.
+        # PyTorch seeds a GPU at its first use with the last seed, which may be the other side's.
         torch.manual_seed(self.seed)
         torch.set_rng_state(self.cpu)
         for index, state in enumerate(self.gpus):

@@ -14,9 +14,7 @@ PAIR = re.compile(r"""\s*([^\s=]+)=("(?:[^"\\]|\\.)*"|'[^']*'|[^\s"']\S*)\s*""")
 
 
 def partition_config() -> Config:
-    """Return the index of this peer's part of the data and the number of parts, under the keys that
-    Flower's simulation uses.
-    """
+    """Describe this peer's part of the data with the keys of Flower's simulation."""
     index, count = part()
     return {PARTITION_ID: index, "num-partitions": count}
 

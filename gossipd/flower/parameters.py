@@ -90,9 +90,7 @@ class Parameters:
         }
 
     def are(self, arrays: Named) -> bool:
-        """Check whether `arrays` equal the current parameters in float32, the precision that peers
-        exchange.
-        """
+        """Whether `arrays` equal the current parameters in float32, as peers exchange them."""
         return shapes(arrays) == shapes(self.exchanged) and all(
             np.array_equal(new.astype(np.float32), current.astype(np.float32))
             for new, current in zip(arrays.values(), self.exchanged.values(), strict=True)

@@ -72,8 +72,7 @@ class Protections:
 
     def check_noise(self, wrapper: str) -> None:
         """Raise Refused if the app's server adds noise, and the owner has not waived that.
-        `wrapper` is the name of the strategy class that adds the noise, or '' if there is no such
-        class.
+        `wrapper` names the strategy class that adds the noise, or is ''.
         """
         if not wrapper:
             return

@@ -6,9 +6,6 @@ and then saves the result. Flower has three public methods that run the rounds: 
 methods are replaced. Each replacement calls the function `train` of `ServerRun`, which trains with
 the other gossipd peers, and returns the outcome in Flower's form. So the app's own code before and
 after the rounds runs unchanged.
-
-The app gets a fake Grid. It has only node ids, from which strategies can sample, and delivers no
-message.
 """
 
 from __future__ import annotations
@@ -75,7 +72,7 @@ class _SendsMessages(BaseException):
 
 
 class _Grid(Grid):  # type: ignore[misc]
-    """A Grid that has only ids of nodes, and refuses to send messages."""
+    """The app's fake Grid. It has node ids for strategies to sample, and sends no messages."""
 
     def __init__(self) -> None:
         self._nodes = MIN_NODES
@@ -128,8 +125,6 @@ class ServerRun:
         context = Context(0, 1, {}, RecordDict(), dict(run_config))
         self._enable_messages(context)
         with contextlib.ExitStack() as stack:
-            # Replace the three methods that run the rounds, for as long as the app runs. `start` is
-            # replaced in every strategy class that defines it.
             for kind in _with_subclasses(FlowerStrategy):
                 if "start" in vars(kind):
                     stack.enter_context(_replaced(kind, "start", self._start_for(kind)))
@@ -152,32 +147,27 @@ class ServerRun:
             ServerApp(server_fn=lambda _: ServerAppComponents(server=server))(self._grid, context)
 
     def _train_once(self, strategy: Strategy) -> Outcome:
-        """Call `train`. Raises Refused if the app has trained before."""
         if self._has_trained:
             raise Refused(f"the ServerApp starts a second strategy. {USE_A_STRATEGY}")
         self._has_trained = True
         return self._train(strategy)
 
     def _start_for(self, kind: type[FlowerStrategy]) -> Callable[..., Any]:
-        """Return the replacement for the method `start` of the strategy class `kind`.
-
-        A subclass's own `start` may prepare the strategy. So it still runs, until it calls the base
-        class's `start` or tries to send a message.
-        """
+        """Return the replacement for the method `start` of the strategy class `kind`."""
         start = kind.start
 
         def replacement(strategy: Any, *arguments: Any, **options: Any) -> Any:
             self._grid.provide_for(strategy)
-            # Name the call's arguments. A subclass's `start` without the usual parameters cannot be
-            # read here, so it runs unchanged. It may still call the base class's `start`.
+            # A subclass's `start` without the usual parameters runs unchanged. It may still call
+            # the base class's `start`.
             call = inspect.signature(start).bind(strategy, *arguments, **options)
             call.apply_defaults()
             if not {"initial_arrays", "num_rounds"} <= call.arguments.keys():
                 return start(strategy, *arguments, **options)
             started = MessageStrategy(strategy, self._grid, call.arguments)
-            # Let a subclass's own `start` run. If it calls the base class's `start`, that
-            # replacement trains, and the result is returned here. If it tries to send messages, it
-            # has its own loop over the rounds, and the training below replaces that loop.
+            # A subclass's own `start` may prepare the strategy, so it runs first. If it calls the
+            # base class's `start`, the replacement of that method trains. If it tries to send
+            # messages, it has its own loop over the rounds, and the training below replaces that.
             if kind is not FlowerStrategy:
                 with contextlib.suppress(_SendsMessages):
                     return start(strategy, *arguments, **options)
@@ -196,9 +186,7 @@ class ServerRun:
         return replacement
 
     def _fit(self, server: Any, num_rounds: int, timeout: float | None) -> tuple[History, float]:
-        """Replace `Server.fit`: train with gossipd, and return Flower's History and the elapsed
-        seconds.
-        """
+        """Replace `Server.fit`: train with gossipd, and return the History and elapsed seconds."""
         if type(server).fit_round is not Server.fit_round:
             say(f"gossipd runs the rounds, and does not call {type(server).__name__}.fit_round")
         self._grid.provide_for(server.strategy)
@@ -244,7 +232,6 @@ def _with_subclasses(kind: type) -> set[type]:
 
 
 def _records(metrics: MetricsByRound) -> dict[int, MetricRecord]:
-    """Convert each round's metrics to Flower's MetricRecord."""
     return {round: MetricRecord(dict(values)) for round, values in metrics.items()}
 
 

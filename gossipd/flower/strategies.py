@@ -39,19 +39,13 @@ class Strategy(Protocol):
         """Return the initial parameters; an empty dictionary if the client has to provide them."""
 
     def train_request(self, app: App, arrays: Named, round: int) -> Request | None:
-        """Return the training message for this peer's client; None if the strategy sends no
-        message.
-        """
+        """Return the training message for this peer's client, if the strategy sends one."""
 
     def evaluate_request(self, app: App, arrays: Named, round: int) -> Request | None:
-        """Return the evaluation message for this peer's client; None if the strategy sends no
-        message.
-        """
+        """Return the evaluation message for this peer's client, if the strategy sends one."""
 
     def evaluate(self, arrays: Named, round: int) -> Mapping[str, Any] | None:
-        """Run the server's own evaluation, and return its metrics; None if the app has no such
-        evaluation.
-        """
+        """Return the metrics of the server's own evaluation, if the app has one."""
 
 
 class MessageStrategy:
@@ -66,8 +60,8 @@ class MessageStrategy:
         self._first = arguments["initial_arrays"]
         self._evaluate_fn: Callable[[int, Any], Any] | None = arguments.get("evaluate_fn")
         self._evaluate_config = copy.deepcopy(arguments.get("evaluate_config") or ConfigRecord())
-        # The training config at the start of each round. Strategies change the config in place, for
-        # example for a learning rate schedule.
+        # Entry i is the training config before round i + 1. Strategies change the config in place,
+        # for example for a learning rate schedule.
         self._train_configs = [copy.deepcopy(arguments.get("train_config") or ConfigRecord())]
 
     def first(self) -> Named:
@@ -158,9 +152,7 @@ def legacy_parameters(arrays: Named) -> Any:
 
 @contextlib.contextmanager
 def without_flower_s_log() -> Iterator[None]:
-    """Hide Flower's log lines below the level WARNING, because they would count nodes that do not
-    exist.
-    """
+    """Hide Flower's log lines below WARNING, because they would count the fake nodes."""
     logger = logging.getLogger("flwr")
     level = logger.level
     logger.setLevel(logging.WARNING)

@@ -50,13 +50,11 @@ class Training:
         correction: FitCorrection | None = None,
         on_dropped_fit: Callable[[], None] = lambda: None,
     ) -> None:
-        """Prepare the training, and run the early fit unless both `first` and `samples` are known.
-        Raises Refused.
+        """Run the early fit unless both `first` and `samples` are known. Raises Refused.
 
         - `first`: the initial parameters; empty if they are unknown;
         - `samples`: the client's number of examples; 0 if it is unknown;
-        - `correction`: corrects the client's gradients for SCAFFOLD, or None;
-        - `on_dropped_fit`: called if the early fit is dropped.
+        - `on_dropped_fit`: called if the early fit cannot count as round 1.
         """
         self._calls = calls
         self._first = first
@@ -69,7 +67,6 @@ class Training:
         # Whether this peer's initial parameters are the early fit's result, and so already trained.
         self._starts_from_fit = False
         start = first
-        # The early fit, as round 1. It gives the number of examples, and the parameters' shapes.
         if not samples or not first:
             self._early_fit = self._call_fit(named(first), 1)
             self._samples = self._early_fit.count
@@ -141,15 +138,11 @@ class Training:
         _end_round(peer, result.count, self._calls.figures(result.metrics))
 
     def _call_fit(self, arrays: Named, round: int) -> Result:
-        """Call the client's `fit` on `arrays`, with its gradients corrected if that is set up."""
         if self._correction is None:
             return self._calls.fit(arrays, round)
         return self._correction.around(lambda: self._calls.fit(arrays, round), arrays)
 
     def _evaluate(self) -> dict[str, float]:
-        """Let the client evaluate the current parameters. Returns its metrics together with its
-        number of examples, or no metrics if it had no examples.
-        """
         result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
         if not result.count:
             return {}
@@ -160,8 +153,7 @@ def rounds_of(peer: Peer, *, rounds_alone: int) -> Iterator[int]:
     """Yield the number of each round in which the client has to fit. A peer that trains alone has
     `rounds_alone` rounds, or USUAL_ROUNDS if that is 0.
     """
-    # A peer that is in no job, and has not finished one, trains alone.
-    if not peer.is_in_job and not peer.finished:
+    if not peer.is_in_job and not peer.finished:  # it trains alone
         yield from range(1, (rounds_alone or USUAL_ROUNDS) + 1)
         return
     # The caller's `Training.fit` advances `peer.round` between two iterations.
@@ -196,9 +188,7 @@ def signs_of_work(peer: Peer) -> Iterator[None]:
 
 
 def _end_round(peer: Peer, count: int, figures: dict[str, float]) -> None:
-    """Report a fit's metrics (`figures`) and its `count` of examples to the daemon. Then end the
-    turn, which blocks until the next turn begins.
-    """
+    """Report a fit's metrics and its `count` of examples, and block until the next turn begins."""
     loss = figures.pop("loss", None)
     if "accuracy" in figures:  # "accuracy" is reserved for the evaluation on held-out records
         figures["train_accuracy"] = figures.pop("accuracy")
