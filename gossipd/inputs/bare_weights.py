@@ -78,9 +78,7 @@ class BareModel(Model):
 
 
 def _guess_facts(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
-    """Guess the facts of a built-in network from its tensors; {} if no built-in network has such
-    tensors.
-    """
+    """Guess the facts of a built-in network from its tensors; {} if they fit none."""
     layers = (name.removesuffix(".weight") for name in tensors)
     # The built-in networks are `nn.Sequential`s, so their tensors have names such as "1.weight".
     layer_indices = sorted({int(layer) for layer in layers if layer.isdecimal()})
@@ -94,8 +92,8 @@ def _guess_facts(tensors: Mapping[str, Tensor]) -> dict[str, Any]:
     if not all(math.prod(shape) for shape in shapes):
         return {}
     # In `linear` and `mlp`, index 0 is Flatten. Linear layers are 2 indices apart, or 3 with
-    # dropout. Dropout does nothing in a trained model, so its probability does not matter. But it
-    # must be rebuilt, so that the later layers get the right indices.
+    # dropout. Dropout is rebuilt only to give the later layers their indices, so any probability
+    # above 0 will do.
     if layer_indices[0] == 1 and set(dimensions) == {2} and gaps in (set(), {2}, {3}):
         facts = _linear_or_mlp_facts(shapes, has_dropout=3 in gaps)
     elif layer_indices in (CNN_LAYERS, CNN_LAYERS_WITH_DROPOUT) and dimensions == [4, 4, 2, 2]:

@@ -16,8 +16,9 @@ inputs are in the order of the columns' names, whatever their order in a file is
   then keep their buckets;
 - yes is 1 and no is −1. With `shares`, they are 1 and 0, minus the frequency of yes.
 
-A missing value gives 0, which stands for the typical number, or for none of a category's values. If
-the column has `flag`, one more input follows, which is 1 if the value is missing.
+A missing value gives 0, which stands for the typical number. In a category, it counts as none of
+the values, before the centring. If the column has `flag`, one more input follows, which is 1 if the
+value is missing.
 
 Example: the column "age" has `typical` 60, `spread` 20 and `flag`. The column "ward" has the values
 north and south, with the shares 0.25 and 0.75. The row {"age": 70, "ward": "north"} gives the
@@ -86,9 +87,7 @@ Features = Callable[[str], Sequence[float]]  # computes a base's features of a t
 
 
 def is_missing(text: str) -> bool:
-    """Check whether a cell has no value. A spreadsheet's error, such as #DIV/0!, counts as
-    missing.
-    """
+    """Check whether a cell has no value, or a spreadsheet's error such as #DIV/0!."""
     return text.lower() in MISSING or SHEET_ERROR.fullmatch(text) is not None
 
 
@@ -171,7 +170,6 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
     wanted = list(wanted)
     present = dict.fromkeys(present)
     pairs = {name: name for name in wanted if name in present}
-    # Each pass normalizes more strongly, and looks only at the names that are still unmatched.
     for normalize in (one_line, _plain_with_remark, plain):
         used = set(pairs.values())
         unmatched_present = _by_simple_name(
@@ -189,9 +187,7 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
 
 
 def _plain_with_remark(name: str) -> str:
-    """Normalize a name like `plain`, but keep a remark in brackets. A unit in brackets is still
-    dropped.
-    """
+    """Like `plain`, but keep a remark. A unit in brackets is still dropped."""
     # `plain` drops brackets only at the end of a name. The added "_" keeps the brackets from being
     # at the end, and is then dropped itself.
     return plain(f"{name}_") if remark_in(name) else plain(name)
@@ -207,7 +203,6 @@ def _have_different_remarks(name: str, other: str) -> bool:
 
 
 def _by_simple_name(names: Iterable[str], simple: Callable[[str], str]) -> dict[str, list[str]]:
-    """Group names by the normalized form that the function `simple` gives them."""
     groups: dict[str, list[str]] = {}
     for name in names:
         groups.setdefault(simple(name), []).append(name)
@@ -265,8 +260,8 @@ def base_columns(columns: Columns) -> list[str]:
 
 
 def with_features(columns: Columns, features: int) -> Columns:
-    """Return the columns for a model with a base: each column that the base reads gets `features`
-    inputs.
+    """Return a copy in which each column that the base reads has `features` inputs. That number is
+    stored as the column's `buckets`.
     """
     texts = base_columns(columns)
     return {**columns, **{name: {**columns[name], "buckets": features} for name in texts}}
@@ -371,7 +366,6 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
         elif abs(cell_inputs[0]) > UNUSUAL:
             yield f"{name} is far from {usual(column, source)}"
         elif len(levels := column.get("levels", ())) == 2 and number(text) not in (*levels, None):
-            # The column has only two usual numbers, such as 0 and 1.
             yield f"{name} is neither {levels[0]:g} nor {levels[1]:g}, as in {source}"
 
 
@@ -429,9 +423,7 @@ def _has_value(text: str) -> bool:
 
 
 def _is_missing_in_column(text: str, column: Mapping[str, Any]) -> bool:
-    """Whether a cell is missing. If the column has the setting `missing_words`, words such as
-    "unknown" count as missing too.
-    """
+    """Like `is_missing`, but with `missing_words`, words such as "unknown" count too."""
     if column.get("missing_words") and is_missing_word(text, column.get("kind", "number")):
         return True
     return is_missing(text)
@@ -443,9 +435,7 @@ def _cell_inputs(
     text: str,
     features: Features | None = None,
 ) -> list[float]:
-    """Return the inputs for one cell, by the rules at the top of this module. `features` is given
-    only for a column that the base reads.
-    """
+    """Return the inputs for one cell. `features` is given only if the base reads the column."""
     kind = column.get("kind", "number")
     inputs = [0.0] * inputs_of(column)
     has_value = _has_value(text) and not _is_missing_in_column(text, column)
@@ -481,14 +471,11 @@ def _listed_index(text: str, column: Mapping[str, Any]) -> int | None:
 
 @functools.lru_cache(maxsize=256)
 def _indices_by_value(values: tuple[str, ...], exact: bool) -> dict[str, int]:
-    """Map each listed value of a category, normalized by `folded`, to its index."""
     return {folded(value, exact=exact): place for place, value in enumerate(values)}
 
 
 def _one_input(name: str, column: Mapping[str, Any], text: str) -> float:
-    """Convert a number, a date or a yes/no to its single input. Raises ValueError if the text
-    cannot be read as the column's kind.
-    """
+    """Convert a number, a date or a yes/no to its single input. Raises ValueError."""
     kind = column.get("kind", "number")
     if kind == "yes/no":
         value = yes_or_no(text)

@@ -54,7 +54,7 @@ def beyond_memory(needed_bytes: int) -> str:
 
 @functools.cache
 def memory_bytes() -> int:
-    """The memory of this machine, or the lower limit of this process's container or service."""
+    """The memory of this machine, or this process's limit if a container or service has less."""
     return usable_memory_bytes()
 
 

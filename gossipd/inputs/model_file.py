@@ -150,24 +150,21 @@ class Model:
         if self._is_from_script:
             raise ValueError(f"{BY_SCRIPT}: prepare its inputs as the script does")
         shape = tuple(self.facts["shape"])
-        # Case 1: a table's rows, for a model whose file describes each column.
         if columns := self.facts.get("columns"):
             return self._table_inputs(columns, given)
-        # Case 2: a table's rows, for a model that knows only the names of its numeric inputs.
         if (rows := self._named_rows(given)) is not None:
             names = self.facts.get("inputs", ())
             return torch.tensor([rules.row_numbers(names, row) for row in rows]).reshape(
                 -1, len(names)
             )
-        # Case 3: a picture. A Pillow image is recognized by its method `convert`.
         image_settings = self.facts.get("images")
+        # A Pillow image is recognized by its method `convert`.
         if isinstance(given, (str, Path)) or hasattr(given, "convert"):
             if not image_settings:
                 raise ValueError("the model does not know how pictures become its inputs: give an"
                                  " array like those of the training data")  # fmt: skip
             pixel_array = pixels(given, **image_settings, preparation=self.preparation)
             return self._normalize(torch.from_numpy(pixel_array)[None].float() / 255)
-        # Case 4: an array.
         return self._array_inputs(given, shape)
 
     def _array_inputs(self, given: Any, shape: tuple[int, ...]) -> Tensor:
@@ -202,7 +199,7 @@ class Model:
         return torch.cat(readable_inputs) if readable_inputs else torch.empty(0), damaged
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
-        """Return the records as a list of rows, each a mapping from a column's name to its cell."""
+        """Return the records as rows, with each label replaced by its value. Raises ValueError."""
         if (rows := rows_of(records, rules.read_columns(columns))) is None:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
@@ -252,9 +249,7 @@ class Model:
             return None
 
     def _is_table(self, records: Any) -> bool:
-        """Check whether the records are a DataFrame, for which `predict` returns a list of
-        answers.
-        """
+        """Check whether these are several records, for which `predict` returns a list."""
         return is_frame(records) and bool(self.facts.get("columns") or self.facts.get("inputs"))
 
     @property
@@ -358,9 +353,7 @@ class Model:
         """Like `answers`, but return one float64 tensor [n] for each name."""
         values = outputs.detach().float().cpu()
         names: Sequence[str] = self.classes
-        # The task converts raw outputs, for example logits to probabilities. A script's model has
-        # no task, so its outputs are returned as they are.
-        if "target" in self.facts:
+        if "target" in self.facts:  # a script's model has no task
             task = task_named(self.facts["target"])
             columns = self.facts.get("columns") or {}
             task = task.with_baseline(self.facts.get("baseline"))

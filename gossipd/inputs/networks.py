@@ -4,8 +4,8 @@ These are linear, mlp, table, cnn, convnet, and torchvision's classifiers. Each 
 shape of one input, the number of outputs (`classes`), and the job's `model.options`. A wrong option
 raises ValueError.
 
-So does a network too large for this machine's memory. Each builder counts the weights, including
-the biases, before it makes the layers, so that such a network takes no memory.
+A network that is too large for this machine's memory raises ValueError too. So each builder counts
+the weights, including the biases, before it makes the layers.
 """
 
 from __future__ import annotations
@@ -29,13 +29,10 @@ Shape = tuple[int, ...]
 # The minimum memory for one weight: its float32 value, and its gradient or its copy in a file.
 # Training needs more.
 WEIGHT_BYTES = 8
-# The default hidden width of `mlp` and `cnn`.
+# The builders' default options, which `count_weights` needs too.
 HIDDEN = 128
-# The default channels of `cnn`.
 CHANNELS = (32, 64)
-# The default hidden width of `table`.
 TABLE_HIDDEN = 64
-# The default channels of `convnet`.
 BLOCKS = (16, 32, 64, 64)
 # The number of groups in the GroupNorm layers of `convnet`.
 GROUPS = 4
@@ -84,17 +81,15 @@ def table(
         raise ValueError(f"model.options.hidden must be one whole number, not {hidden!r}")
     if type(bends) is not bool:
         raise ValueError(f"model.options.bends must be true or false, not {bends!r}")
-    # `numbers` is in ascending order, so only its last position can be out of range.
     (inputs,) = input_shape
     numbers = range(inputs) if numbers is None else numbers
+    # `numbers` is in ascending order, so it is enough to check the last position.
     if len(numbers) and numbers[-1] >= inputs:
         raise ValueError(f"the columns give more inputs than the {inputs} of the data")
     bent_inputs = len(numbers) if bends else 0
     check_weights(_table_weights(inputs, bent_inputs, hidden, classes))
-    # Each of the next two layers keeps its input's features, and appends more. `Bends` appends
-    # the piecewise linear features, and `Beside` the hidden units. So the output layer sees
-    # [inputs, piecewise linear features, hidden units], and `first.features` counts all but the
-    # hidden units.
+    # `Bends` and `Beside` each append to their input. So the output layer sees [inputs, piecewise
+    # linear features, hidden units], and `first.features` counts all but the hidden units.
     first = Bends(inputs, numbers if bends else ())
     layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
     if hidden:
@@ -108,9 +103,6 @@ def table(
 
 
 def _table_weights(inputs: int, numbers: int, hidden: int, classes: int) -> int:
-    """Count the weights of `table`. `numbers` is the number of inputs that get piecewise linear
-    features.
-    """
     features = inputs + numbers * sum(bends_of(numbers))
     # The hidden layer, and the output layer. Each "+ 1" is a bias.
     return (features + 1) * hidden + (features + hidden + 1) * classes
@@ -187,9 +179,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
     for options that the network refuses. The count for `table` leaves out the piecewise linear
     features, whose number is limited.
     """
-    # Each network is described by two values. `widths` has the input width of each linear layer,
-    # and `filters` counts the weights of all layers before the linear ones.
-    widths = [math.prod(input_shape)]
+    widths = [math.prod(input_shape)]  # the input width of each linear layer
     filters = 0
     try:
         if name == "mlp":
@@ -250,8 +240,8 @@ class Centred(nn.Module):
     """Centres an image whose pixels are from 0 to 1. Otherwise a bright background outweighs all
     else, and nothing is learnt.
 
-    Each pixel becomes its enlarged difference from the image's mean, plus that mean scaled to the
-    range from −1 to 1."""
+    The differences from the image's mean are enlarged. The mean itself is mapped to the range from
+    −1 to 1."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         mean = x.mean((-3, -2, -1), keepdim=True)
@@ -278,7 +268,6 @@ def built_in(name: str, columns: Columns | None) -> Callable[..., nn.Module]:
     """The function that makes the network `name` of BUILT_IN, for data with these columns."""
     if name != "table" or not columns:
         return BUILT_IN[name]
-    # Only `table` uses the columns: it needs the positions of the continuous inputs.
     numbers = continuous(columns)
     return lambda shape, classes, **options: table(shape, classes, numbers, **options)
 
@@ -314,7 +303,6 @@ def _counts(option: str, values: Any) -> list[int]:
 
 
 def _dropout(probability: Any) -> list[nn.Module]:
-    """Return a list with a Dropout layer, or an empty list for 0. Raises ValueError."""
     if type(probability) not in (int, float) or not 0 <= probability < 1:
         raise ValueError(
             f"model.options.dropout must be at least 0 and below 1, not {probability!r}"

@@ -49,8 +49,8 @@ DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, I
 
 
 def least_side(preparation: int, needed: int = 0) -> int:
-    """Return the argument `side` for `seen`, for a model that takes pictures of `needed` pixels a
-    side. It is 0 before version 5, which means full size.
+    """Return the smallest side to which a JPEG may be reduced, for a model that takes `needed`
+    pixels a side. Before version 5 it is 0, which means no reduction.
     """
     return max(MIN_SIDE, needed) if preparation >= REDUCED else 0
 
@@ -61,8 +61,8 @@ def seen(
     """Return a file, or an opened Pillow image, as a viewer would show it: RGB or L, upright, and
     on a background if it is transparent. Raises PictureDamaged.
 
-    The result has the picture's full size, with one exception. If `side` is not 0, a JPEG file is
-    decoded at a smaller size that keeps at least `side` pixels in both directions.
+    If `side` is not 0, a JPEG file is decoded at a smaller size that keeps at least `side` pixels
+    in both directions. Other pictures keep their full size.
     """
     with opened(file, white=white, window=window, side=side) as image:
         return _shown(image, white)
@@ -93,7 +93,7 @@ def each_seen(
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
             batch = files[start : start + threads]
-            # None marks a file that this thread reads itself, as it does a batch of one file.
+            # A single file needs no other thread.
             ready = [*pool.map(read, batch)] if len(batch) > 1 else [None]
             for file in batch:
                 picture = ready.pop(0) or read(file, is_alone=True)
@@ -109,7 +109,7 @@ def _shown(image: Image, white: float) -> Image:
     colours = Colours.of(image, white)
     if upright.width * upright.height <= LARGE_PIXELS:
         shown = colours.shown(upright)
-        # Copy the opened image itself, because it is closed with its file.
+        # An unchanged `image` must be copied, because it is closed with its file.
         return shown.copy() if shown is image else shown
     whole = Image.new("L" if upright.mode in GREY else "RGB", upright.size)
     for top, strip in strips(upright):
@@ -182,8 +182,8 @@ def opened(
     """
     from PIL import Image
 
-    # Pillow warns from 89 million pixels on, although cameras make such pictures. It refuses twice
-    # as many. `check_size` applies gossipd's own limit.
+    # Pillow warns from 89 million pixels on, although cameras make such pictures. `check_size`
+    # applies gossipd's own limit, which is below the 179 million at which Pillow refuses.
     warnings.filterwarnings("ignore", category=Image.DecompressionBombWarning, append=True)
     try:
         source: Any = file
@@ -243,8 +243,7 @@ def _upright(image: Image) -> Image:
 def _resized(
     image: Image, size: int, converted: Callable[[Image], Image], *, is_plain: bool
 ) -> Image:
-    """Apply the function `converted` to the picture, and resize the result to a square of `size`
-    pixels. `is_plain` is true if `converted` changes only the mode.
+    """Apply the function `converted` to the picture, and resize it to a square of `size` pixels.
 
     A large picture is converted in strips, one channel at a time. That needs one extra byte for
     each pixel instead of up to twelve, and gives the same result.

@@ -28,9 +28,10 @@ VERSIONS = {
 # The most tokens that version 4 reads of a text, piece by piece ("in windows"): about 6,000 English
 # words.
 TEXT_TOKENS = 8192
-# For each version, the earliest version that converts a record to the same inputs. There are three
-# exceptions. Version 3 differs for pictures that are transparent or have a colour profile, version
-# 4 for records that a base reads, and version 5 for large JPEG files.
+# For each version, the earliest version that converts a record to the same inputs. So all later
+# versions count as version 2. This table ignores three special cases: version 3 differs for
+# pictures that are transparent or have a colour profile, 4 for records that a base reads, and 5 for
+# large JPEG files.
 SAME_INPUTS = {version: min(version, AS_SEEN) for version in VERSIONS}
 NEWEST = max(VERSIONS)
 # The version that is assumed if a job or an exported model names no version. Peers of protocol

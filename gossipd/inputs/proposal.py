@@ -13,14 +13,14 @@ class Match:
     escaped for display.
     """
 
-    # The column's name in the job.
     column: str
+    """The column's name in the job."""
     meaning: str
     """What the job says about the column: its description, unit and values."""
     heading: str = ""
     """The heading of the owner's column; '' if no column was found."""
     own_meaning: str = ""
-    """What the owner's cells and codebook (the table's documentation) say about that column."""
+    """What the owner's cells and codebook say about that column."""
     is_renamed: bool = False
     """True if `heading` is only a proposal. False if it was found by the job's name or by a
     setting.
@@ -38,9 +38,7 @@ class Match:
     unit: str = ""
     """The unit that the owner's heading, codebook or cells state."""
     needs_answer: str = ""
-    """What the owner must decide before the table can be used: "heading", "values", or '' for
-    nothing.
-    """
+    """What the owner must decide before the table can be used: "heading", "values" or ''."""
     spelling_doubts: tuple[Message, ...] = ()
     """Questions about values that may be other spellings of a known value. They are for a terminal;
     the page shows buttons instead.

@@ -26,9 +26,9 @@ def rows_of(table: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | No
     """Return the rows of a DataFrame, or the single row of a dictionary, a Series or a named tuple.
     Returns None for anything else. Raises ValueError.
 
-    `wanted` has the names of the columns that the model reads. A table often has more columns, so
-    the extra columns are dropped, and a missing column raises ValueError. A dictionary is usually
-    written by hand, so its extra keys are kept, and are later reported as mistakes.
+    `wanted` names the columns that the model reads. A table must have them all, and its
+    other columns are dropped. A dictionary is returned unchanged: it is usually written by hand, so
+    its extra keys are later reported as mistakes.
     """
     if isinstance(table, Mapping):
         return [table]
@@ -38,7 +38,7 @@ def rows_of(table: Any, wanted: Collection[str]) -> list[Mapping[str, Any]] | No
     elif hasattr(table, "_fields"):
         names = [*table._fields]
         rows = [table]
-    elif hasattr(table, "items") and hasattr(table, "index"):
+    elif hasattr(table, "items") and hasattr(table, "index"):  # a Series
         names = [*table.index]
         rows = [[cell for _, cell in table.items()]]
     else:

@@ -49,9 +49,7 @@ class SiteIntercepts(nn.Module):
 def with_intercepts(
     make: Callable[..., nn.Module], names: Sequence[str]
 ) -> Callable[..., nn.Module]:
-    """Wrap the function `make`, which builds a network, so that the network ends with intercepts
-    for the sites in `names`. Without names, return `make` itself.
-    """
+    """Wrap `make`, so that its network ends with intercepts for the sites in `names`, if any."""
 
     def make_network(input_shape: tuple[int, ...], outputs: int, /, **options: Any) -> nn.Module:
         layers = make(input_shape, outputs, **options)

@@ -34,9 +34,7 @@ MAX_BENDS = 4096
 
 
 def bends_of(numbers: int) -> tuple[int, int]:
-    """Return how many ramps and hats each number gets, in a table with `numbers` continuous
-    inputs.
-    """
+    """Return how many ramps and hats each number gets, in a table with that many `numbers`."""
     ramps = RAMPS if numbers * RAMPS <= MAX_BENDS else 0
     hats = HATS if numbers * (RAMPS + HATS) <= MAX_BENDS else 0
     return ramps, hats
@@ -48,9 +46,7 @@ class Bends(nn.Module):
     """
 
     def __init__(self, inputs: int, numbers: Sequence[int]) -> None:
-        """`inputs` is the number of inputs, and `numbers` has the positions of the continuous
-        inputs.
-        """
+        """`inputs` counts all inputs, and `numbers` has the positions of the continuous ones."""
         super().__init__()
         self.ramps, self.hats = bends_of(len(numbers))
         self.features = inputs + len(numbers) * (self.ramps + self.hats)
@@ -61,9 +57,8 @@ class Bends(nn.Module):
 
     def forward(self, x: Tensor) -> Tensor:
         z = x.index_select(-1, self._numbers.to(x.device)).clamp(-LIMIT, LIMIT)
-        # Compute in place, because copying the hats takes as long as their arithmetic.
         ramps = _offsets(z, self.ramps).clamp(-0.5, 0.5).mul_(RAMP_SCALE)
-        # Hat = HAT_SCALE · max(0, 1 − |offset|).
+        # HAT_SCALE · max(0, 1 − |offset|), in place: a copy takes as long as the arithmetic.
         hats = _offsets(z, self.hats).abs_().mul_(-HAT_SCALE).add_(HAT_SCALE).relu_()
         others = x.index_select(-1, self._others.to(x.device))
         return torch.cat([others, NUMBER_SCALE * z, ramps, hats], -1)

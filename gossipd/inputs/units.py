@@ -48,6 +48,6 @@ def unit_in(name: str) -> str:
 
 
 def remark_in(name: str) -> str:
-    """Return the text in the brackets of a column's name if it is not a unit; else ''."""
+    """The remark in a column's name, or ''."""
     match = BRACKETS.search(name)
     return match[1] if match and not is_unit(match[1]) else ""

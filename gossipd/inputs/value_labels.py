@@ -15,12 +15,11 @@ from gossipd.inputs.columns import Columns, folded, matched, number, yes_or_no
 
 
 def values_by_label(column: Mapping[str, Any]) -> dict[str, str]:
-    """Map each unambiguous label of a column to its value. `column` is an entry of the job's
-    `data.columns`, and the keys are normalized by `folded`, which ignores case and outer spaces.
-    """
+    """Map each unambiguous label of a column, normalized by `folded`, to its value."""
     labels = column.get("labels", {})
     kind = column.get("kind", "number")
-    # A label can be read as a value if it is among `values`, or if `read` parses it, like "2".
+    # A count above 1 shows a label that is used twice, or is also among `values`. `read` finds a
+    # label that looks like a value itself, such as "2".
     counts = Counter(map(folded, [*labels.values(), *column.get("values", ())]))
     read = yes_or_no if kind == "yes/no" else number
     return {
@@ -43,17 +42,13 @@ def without_labels(columns: Columns, row: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def class_named(columns: Columns, word: str) -> str:
-    """Return the value of the predicted column whose label is `word`. If no value has that label,
-    return `word`.
-    """
+    """Return the outcome's value that has the label `word`, or else `word` itself."""
     predicted = next((column for column in columns.values() if column.get("predict")), {})
     return values_by_label(predicted).get(folded(word), word)
 
 
 def class_labels(columns: Columns) -> Mapping[str, str]:
-    """Return the labels of the predicted column, by value. The result is empty unless exactly one
-    column is predicted.
-    """
+    """Return the outcome's labels by value; {} unless there is exactly one outcome."""
     predicted = [column for column in columns.values() if column.get("predict")]
     return predicted[0].get("labels", {}) if len(predicted) == 1 else {}
 

@@ -62,19 +62,17 @@ class Colours:
         """Convert the picture, or a part of it, to RGB or L."""
         from PIL import Image
 
-        # A grey picture of more than 8 bits is only scaled to the range 0 to 255.
         if part.mode in WHITE:
             grey = numpy.asarray(part, numpy.float32) * (255 / (self.white or WHITE[part.mode]))
             grey = numpy.nan_to_num(grey, copy=False).clip(0, 255).round().astype(numpy.uint8)
             return Image.fromarray(255 - grey if self.is_negative else grey)
-        # For any other picture, take the colours without the alpha channel, and apply the profile.
+        # The profile applies to the colours without the alpha channel.
         mode = "L" if part.mode in GREY else "RGB"
         opaque_mode = _opaque_mode(part)
         if part.has_transparency_data:
             part = _in_mode(part, "RGBA")
         opaque = _in_mode(part, opaque_mode)
         opaque = _in_mode(opaque if self.profile is None else self.profile.apply(opaque), mode)
-        # Then blend the colours with the ground, by the alpha channel.
         if self.ground is None:
             return opaque
         ground = Image.new("L", part.size, self.ground).convert(mode)
@@ -82,9 +80,7 @@ class Colours:
 
 
 def strips(image: Image) -> Iterator[tuple[int, Image]]:
-    """Cut a picture into horizontal strips that take little memory. Yields each strip's first row
-    number, and the strip.
-    """
+    """Cut a picture into horizontal strips, and yield (number of the first row, strip)."""
     rows = max(1, STRIP_PIXELS // image.width)
     for top in range(0, image.height, rows):
         yield top, image.crop((0, top, image.width, min(top + rows, image.height)))
@@ -105,8 +101,7 @@ def _ground(image: Image) -> int | None:
     """
     if not image.has_transparency_data:
         return None
-    # Compute the mean grey level of the visible pixels, each weighted by its alpha. That mean is
-    # weighted_grey_sum / alpha_sum.
+    # The mean grey level of the visible pixels is weighted_grey_sum / alpha_sum.
     alpha_sum = 0
     weighted_grey_sum = 0
     for _, strip in strips(image):
@@ -115,7 +110,6 @@ def _ground(image: Image) -> int | None:
         )
         alpha_sum += int(alpha.sum(dtype=numpy.uint64))
         weighted_grey_sum += int((grey.astype(numpy.uint16) * alpha).sum(dtype=numpy.uint64))
-    # All pixels are invisible, or all are opaque.
     if alpha_sum in (0, 255 * image.width * image.height):
         return None
     return 0 if weighted_grey_sum > LIGHT * alpha_sum else 255

@@ -193,7 +193,7 @@ def _check_inflated_size(file: Path) -> None:
         if opened.read(PREAMBLE_BYTES + 4)[PREAMBLE_BYTES:] != b"DICM":
             opened.seek(0)
         # Read only the file's meta information, which is never deflated. It has the tags of group
-        # 2, and is always explicit VR (the `False`) and little endian (the `True`).
+        # 2. It always has explicit value types (the `False`), and is little endian (the `True`).
         meta = read_dataset(opened, False, True, stop_when=lambda tag, *_: tag >> 16 != 2)
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
@@ -259,7 +259,6 @@ def _brightness(
     pydicom's own functions are not used: their results have no known range, and wrap around with
     8-bit tables.
     """
-    # Step 1: read the settings of both stages. For a CT, the job's window replaces the file's.
     modality_settings = _header_part(data, "PixelValueTransformationSequence")
     voi_settings = _header_part(data, "FrameVOILUTSequence")
     slope = _first_number(modality_settings, "RescaleSlope") or 1.0
@@ -275,13 +274,10 @@ def _brightness(
         function = None
 
     def measured(part: Values) -> Values:
-        """Apply the modality LUT or the rescale. For a CT, the result is in HU."""
         values = part.astype(numpy.float64)
         return modality_table.look_up(values) if modality_table else values * slope + intercept
 
-    # Step 2: choose the measured values `low` and `high` that become black and white. In order of
-    # preference: the window, the range from air to bone for a CT, the job's `white`, or the
-    # picture's own range.
+    # Choose the measured values `low` and `high` that become black and white without a VOI LUT.
     is_sigmoid = False
     if centre is not None and width > 0:
         low, high = _window_ends(centre, width, function)
@@ -299,7 +295,6 @@ def _brightness(
     is_negative = data.PhotometricInterpretation == "MONOCHROME1"
     is_negative = is_negative or data.get("PresentationLUTShape") == "INVERSE"
 
-    # Step 3: the mapping itself. A VOI LUT takes the place of `low` and `high`.
     def brightness(part: Values) -> Values:
         if voi_table:
             level = voi_table.look_up(measured(part)) / voi_table.highest
@@ -341,8 +336,6 @@ def _usual_values(data: Any, stored: Values) -> Values:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
-    """A lookup table."""
-
     entries: Values  # the output values
     first: int  # the input value that maps to the first entry
     highest: int  # the highest output value that the table's bits allow
@@ -370,8 +363,8 @@ def _table(data: Any, sequence: Any) -> _Table | None:
 
 
 def _header_part(data: Any, name: str) -> Any:
-    """Return the dataset that holds the settings of the sequence `name`. "Enhanced" DICOM files
-    keep these settings in functional groups; other files keep them at the top level.
+    """Return the part of the header that has the settings of one stage. "Enhanced" DICOM files nest
+    them in the sequence `name`, for each frame or for all. Other files have them at the top level.
     """
     for groups in ("PerFrameFunctionalGroupsSequence", "SharedFunctionalGroupsSequence"):
         if (frames := data.get(groups)) and (sequence := frames[0].get(name)):

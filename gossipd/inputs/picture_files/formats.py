@@ -19,10 +19,9 @@ if TYPE_CHECKING:
 DICOM = "DICOM"
 HEIC = "HEIC"
 AVIF = "AVIF"
-# The suffixes that count as pictures grew with the versions of the preparation. These are the
-# suffixes of version 1.
+# The suffixes that count as pictures in version 1 of the preparation, in version 2, and later.
 FIRST_SUFFIXES = (".png", ".jpg", ".jpeg", ".bmp", ".gif", ".ppm", ".pgm", ".tif", ".tiff", ".webp")
-SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")  # the suffixes of version 2
+SECOND_SUFFIXES = (*FIRST_SUFFIXES, ".jpe", ".jfif", ".pnm")
 DICOM_SUFFIXES = (".dcm", ".dicom", ".ima")
 SUFFIXES = (*SECOND_SUFFIXES, ".avif", ".heic", ".heif", ".hif", *DICOM_SUFFIXES)
 HEIC_BRANDS = (b"heic", b"heix", b"heim", b"heis", b"hevc", b"hevx", b"mif1", b"msf1")
@@ -74,9 +73,7 @@ class PictureRefused(PictureDamaged):
 
 
 def format_of(file: Path) -> str:
-    """Return DICOM, HEIC or AVIF according to the file's first bytes, or '' for any other format.
-    Raises OSError.
-    """
+    """Return DICOM, HEIC or AVIF by the file's first bytes; '' for any other. Raises OSError."""
     with file.open("rb", buffering=0) as opened:
         head = opened.read(PREAMBLE_BYTES + 4)
     if head[PREAMBLE_BYTES:] == b"DICM":
@@ -115,9 +112,8 @@ def check_whole(image: Image, white: float) -> None:
     """Raise PictureRefused if Pillow would read only a part of the picture. Call this before the
     pixels are read.
 
-    That happens with several pages, of which Pillow reads the first. It also happens with 16-bit
-    colour, of which Pillow keeps the upper 8 bits. That is acceptable only if `white` is 65535 or
-    the default 0.
+    Of several pages, Pillow reads only the first. Of 16-bit colour, it keeps the upper 8 bits. That
+    gives the right brightness only if `white` is 65535, which is also the default.
     """
     if _has_several_pages(image):
         raise PictureRefused(SEVERAL)
@@ -150,7 +146,7 @@ def _has_several_pages(image: Image) -> bool:
     # pages in the description.
     if re.match(r"(?s)ImageJ=.*\nimages=(?!1\b)", str(tiff_tags(image).get(DESCRIPTION, ""))):
         return True
-    # Look for a second real page. Reaching the file's end means that there is none.
+    # Look for a second real page. A file with too many copies counts as having one.
     try:
         for page in range(1, MAX_COPIES):
             image.seek(page)
