@@ -15,8 +15,8 @@ from torch import Tensor, nn
 from gossipd.bases.bodies import Body
 
 RANK = 4
-# In a state_dict, the tensors of a parametrized weight have this text after the name of their
-# layer.
+# In a state_dict, the layer "body.fc" has its adapter under "body.fc.parametrizations.weight.0.a"
+# and "….b".
 ORIGINALS = "parametrizations.weight."
 
 
@@ -47,8 +47,7 @@ def with_adapters(
     """Return a full state_dict for `module`: the weights of the base's `body`, plus the product BA
     of each adapter in the exported `tensors`. Raises ValueError if an adapter does not fit.
     """
-    # The layer "body.fc" has its adapter under "body.fc.parametrizations.weight.0.a" and "….b". All
-    # other exported tensors, such as the head's, are used as they are.
+    # Tensors that belong to no adapter, such as the head's, are used as they are.
     state = {name: tensor for name, tensor in tensors.items() if ORIGINALS not in name}
     # Name the base's weights as `module` does, once for each place at which it has a Body.
     body_prefixes = [
@@ -59,7 +58,6 @@ def with_adapters(
         for place in body_prefixes
         for name, tensor in body.state_dict().items()
     }
-    # Each layer with an adapter gets the ordinary weight W + BA.
     for layer_prefix in {name.partition(ORIGINALS)[0] for name in tensors.keys() - state}:
         try:
             a, b = (tensors[f"{layer_prefix}{ORIGINALS}0.{part}"] for part in "ab")

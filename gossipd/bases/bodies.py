@@ -49,8 +49,8 @@ class Body(nn.Module):
 
 
 def network_in(folder: Path, maker: Any, config: Any) -> Any:
-    """Load a network of transformers from `folder`, without its head, and check that all its
-    weights were loaded. `maker` is the Auto class to use. Raises BaseError.
+    """Load a network of transformers without its head, by the Auto class `maker`. Raises BaseError
+    if the weights do not fit it.
     """
     dtype_argument = "torch_dtype" if imported("transformers").__version__ < "4.56" else "dtype"
     with _without_kernels():
@@ -115,9 +115,7 @@ def _is_further_layer(network: Any, name: str) -> bool:
 
 
 def refuse_spare(names: Collection[str]) -> None:
-    """Raise BaseError if `names` is not empty. These are tensors in the base's files that the
-    network would not use.
-    """
+    """Raise BaseError if there are any `names` of saved tensors that the network does not use."""
     if names:
         raise BaseError(
             f"its weights do not fit its config.json: the network has no place for {len(names)} of"
@@ -126,9 +124,7 @@ def refuse_spare(names: Collection[str]) -> None:
 
 
 def refuse_unloaded(names: Collection[str]) -> None:
-    """Raise BaseError if `names` is not empty. These are tensors of the network that were not
-    loaded, and would stay random.
-    """
+    """Raise BaseError if there are any `names` of the network's tensors that were not loaded."""
     if names:
         raise BaseError(
             f"its weights do not fit its config.json: {len(names)} of the network's tensors would"

@@ -93,19 +93,15 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
     for file in TEXT_SETTINGS:
         _refuse_external_settings(settings(folder, file), file)
     config = settings(folder, "config.json")
-    # List the files that the base needs. Weights in several files need their index too.
     needed = ["config.json", *weights]
     if WEIGHTS not in weights:
         needed.append(INDEX)
-    # Case 1: a picture model of timm, whose config has the key `architecture`.
     if "architecture" in config and config.get("model_type", "timm_wrapper") == "timm_wrapper":
         return Contents(PICTURES, "timm", tuple(sorted(needed)), weights)
-    # Case 2: a picture model of transformers.
     if _kind(folder, config, names) == PICTURES:
         files = [*needed, _image_processor(folder, names)]
         return Contents(PICTURES, "transformers", tuple(sorted(files)), weights)
-    # Case 3: a text model. Add the other files with allowed names, such as the tokenizer's, but no
-    # further files of weights.
+    # A text model also needs the other files with allowed names, such as the tokenizer's.
     for name in names:
         is_network = name.startswith(("model.", "model-")) or name in needed
         # With tokenizer.json, the older vocabulary files are not needed.
@@ -187,8 +183,8 @@ def _kind(folder: Path, config: dict[str, Any], names: Collection[str]) -> str:
     if not isinstance(family, str):
         raise BaseError(f"it is no model of timm or transformers; take one {EXAMPLES}")
     processor = settings(folder, "preprocessor_config.json")
-    # Refuse models that are no plain encoders. A language model is accepted if
-    # sentence-transformers has packaged it as an encoder, which `modules.json` shows.
+    # A language model is accepted if sentence-transformers has packaged it as an encoder, which
+    # `modules.json` shows.
     generates_text = (
         bool(re.search("CausalLM|LMHead", architectures)) and "modules.json" not in names
     )

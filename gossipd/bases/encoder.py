@@ -52,7 +52,6 @@ class Encoder:
     from `gossipd.inputs.pictures.seen`.
 
     Attributes:
-    - `folder`: the folder with the base's files;
     - `kind`: PICTURES or TEXTS;
     - `width`: the number of features;
     - `is_whole`: if false, pictures are cropped and texts are cut as the base's library does. If
@@ -121,9 +120,7 @@ class Encoder:
         return other
 
     def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
-        """Measure how much of these texts `features` cuts off. With a `length`, measure how much
-        `prepare` cuts off at that length.
-        """
+        """Measure how much of these texts is cut off by `features`, or by `prepare` at `length`."""
         if self.is_whole and not length:
             limit = TEXT_TOKENS  # several windows together read more than the base's own limit
         else:
@@ -169,7 +166,6 @@ class Encoder:
 
     def _picture(self, picture: Any) -> Tensor:
         assert isinstance(self._prepare, picture_bodies.Views)
-        # `published` is the crop that the base's authors have published with it.
         return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
     def _window_features(self, texts: Sequence[str]) -> Tensor:

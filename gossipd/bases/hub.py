@@ -116,9 +116,7 @@ def download(name: str, revision: str, file: str, *, say: Tell = None) -> Path:
 
 
 def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
-    """Call `ask`, and repeat the call after a pause while the hub is busy. `name` is the model's
-    name, for error messages. Raises Unreachable, BaseError.
-    """
+    """Call `ask` about the model `name`, and repeat that after a pause while the hub is busy."""
     waits_s = [*WAITS_S]  # the pauses that are not used yet
     left_s = PATIENCE_S  # the time that remains for pauses
     while True:
@@ -135,8 +133,6 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
             if not busy:
                 raise _translated(error, name) from error
             finding = f"{address()} is busy (HTTP {busy[0].status_code})"
-            # Take the next pause, or a longer one if the hub asks for it. Give up if no pause is
-            # left, or if this pause would exceed the remaining time.
             if (
                 not waits_s
                 or (wait_s := max(waits_s.pop(0), _requested_wait_s(busy[0].headers))) > left_s
@@ -149,9 +145,7 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
 
 
 def _requested_wait_s(headers: Any) -> float:
-    """Return the seconds that a response asks the client to wait, from Retry-After or from an
-    exhausted RateLimit header; else 0.
-    """
+    """Return the seconds that a response asks the client to wait, or 0."""
     match = re.fullmatch(r"(\d+)", headers.get("Retry-After", "").strip())
     # In the header RateLimit, "r=0;t=55" means that no request remains for the next 55 seconds.
     match = match or re.search(r"\br=0;\s*t=(\d+)", headers.get("RateLimit", ""))
@@ -159,7 +153,6 @@ def _requested_wait_s(headers: Any) -> float:
 
 
 def _client() -> Any:
-    """Import and return the optional library huggingface_hub. Raises BaseError without it."""
     try:
         import huggingface_hub
     except ImportError:
@@ -195,9 +188,7 @@ def _translated(error: Exception, name: str) -> BaseError:
 
 
 def cache() -> Path:
-    """Return the folder of Hugging Face's cache. This follows huggingface_hub's rules without
-    importing it.
-    """
+    """Find Hugging Face's cache, as huggingface_hub would, without importing it."""
     user_cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
     home = os.environ.get("HF_HOME") or f"{user_cache}/huggingface"
     hub_cache = os.environ.get("HF_HUB_CACHE") or os.environ.get("HUGGINGFACE_HUB_CACHE")

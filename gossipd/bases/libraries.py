@@ -32,9 +32,7 @@ def how_to_install() -> str:
 
 
 def lacking(base: Base) -> str:
-    """Return a sentence that says what must be installed before this base can run here, or '' if
-    nothing is missing.
-    """
+    """Say what must be installed before this base can run here, or return ''."""
     if is_installed(base.library):
         return ""
     command = how_to_install()

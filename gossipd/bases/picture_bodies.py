@@ -56,8 +56,8 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
         options.setdefault("in_chans", data_config["input_size"][0])
     if pooling := config.get("global_pool"):
         options.setdefault("global_pool", pooling)
-    # Build the network with its head, and remove the head afterwards. Some networks would otherwise
-    # also lose the layer before the head.
+    # Build the network with its head, and remove the head afterwards. If some networks are built
+    # without a head, they also lack the layer before it.
     options["num_classes"] = config.get("num_classes", pretrained.get("num_classes", 0))
     network = timm.create_model(
         name, pretrained=False, pretrained_cfg_overlay=data_config, **options
@@ -82,7 +82,6 @@ def of_timm(folder: Path, weights: Sequence[str]) -> tuple[Body, Views]:
 
 
 def _timm_views(timm: Any, network: Any) -> Views:
-    """Build the conversions of a picture from the network's own settings."""
     data_config = timm.data.resolve_model_data_config(network)
     transform = timm.data.create_transform(**data_config)
     mode = _mode(data_config["input_size"][0])
@@ -94,10 +93,10 @@ def _timm_views(timm: Any, network: Any) -> Views:
 
 
 class _PooledPictures(Body):
+    """The body for a model of transformers."""
+
     def pooled(self, x: Tensor) -> Tensor:
-        """The body for a model of transformers. It uses the pooled output if there is one, else the
-        class token, else the mean over all positions.
-        """
+        """Use the pooled output, or else the class token, or else the mean over all positions."""
         outputs = self.network(pixel_values=x, return_dict=True)
         if (pooled := outputs.get("pooler_output")) is not None:
             return pooled.flatten(1)  # type: ignore[no-any-return]

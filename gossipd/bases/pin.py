@@ -5,7 +5,7 @@ other peers and from model files, and reading it checks everything:
 - file names are from a fixed list: weights as safetensors, JSON and vocabularies, never code or
   pickles, and never a path that leaves the base's folder;
 - a name on the hub is `owner/model`, never an address;
-- all texts are short and printable.
+- all texts are short and printable, because users see them.
 """
 
 from __future__ import annotations
@@ -128,8 +128,7 @@ class Base:
             "library": self.library,
             "width": self.width,
             **{key: value for key, value in optional.items() if value},
-            # gossipd 0.2.0 would send a gated base to other peers. This key makes it refuse the
-            # pin.
+            # gossipd 0.2.0 would send a gated base to other peers, but refuses this unknown key.
             **({"gated": True} if self.gated else {}),
             "files": {file.name: {"size": file.size, "sha256": file.sha256} for file in self.files},
         }
@@ -137,13 +136,11 @@ class Base:
     @classmethod
     def read(cls, table: object) -> Base:
         """Read and check a pin from an untrusted source. Raises BaseError."""
-        # First check the keys. `texts` are the keys whose values are strings.
         texts = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
         if unknown := table.keys() - {*texts, "width", "files", "gated", NEEDS_UPGRADE}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
-        # Then check the strings. They are shown to users, so they must be short and printable.
         fields = {key: table.get(key, "") for key in texts}
         for key, text in fields.items():
             if not isinstance(text, str) or len(text) > MAX_TEXT or not text.isprintable():
@@ -152,13 +149,12 @@ class Base:
             raise BaseError("the pin must be of pictures or texts, and of timm or transformers")
         if fields["revision"] and not re.fullmatch("[0-9a-f]{40}", fields["revision"]):
             raise BaseError("the pin's revision must be 40 hex digits")
-        # With a revision, the name must be a name on the hub. Without one, it must be the name of a
-        # single folder: not only dots and spaces (such as ".."), and without a path separator.
+        # Without a revision, the name is that of a single folder, so not ".." and not a path.
         is_plain = fields["name"].strip(". ") and not re.search(r"[/\\]", fields["name"])
         if not (is_hub_name(fields["name"]) if fields["revision"] else is_plain):
             raise BaseError(f"the pin's name {fields['name']!r} is not that of a model")
-        # Last, check the other values. `type(…) is int` also refuses True and False.
         width = table.get("width")
+        # `type(…) is int` also refuses True and False.
         if type(width) is not int or not 0 < width <= MAX_WIDTH:
             raise BaseError(f"the pin's width must be a whole number from 1 to {MAX_WIDTH}")
         if not isinstance(gated := table.get("gated", False), bool):
@@ -180,7 +176,6 @@ def _files(table: object) -> tuple[File, ...]:
                 " and vocabularies"
             )
         max_bytes = MAX_WEIGHT_BYTES if name.endswith(".safetensors") else MAX_OTHER_BYTES
-        # An entry must have exactly two keys: a size within the limit, and a hash of 64 hex digits.
         match entry:
             case {"size": size, "sha256": str(sha256), **rest} if (
                 not rest
@@ -204,9 +199,7 @@ def is_hub_name(text: str) -> bool:
 
 
 def is_folder(written: str) -> bool:
-    """Check whether a value of the job's setting `model.base` is a path, and not a name on the
-    hub.
-    """
+    """Check whether a value of the setting `model.base` is a path, and not a name on the hub."""
     has_prefix = written.replace(os.sep, "/").startswith(("/", "./", "../", "~"))
     return has_prefix or PurePath(written).is_absolute()
 

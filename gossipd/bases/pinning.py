@@ -74,8 +74,8 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     contents = contents_of(folder)
     path = Path(os.path.abspath(folder)).as_posix()
     name = name_of(path)
-    # A folder in Hugging Face's cache is named by its revision. `name_of` returns that folder's own
-    # name only if the path has no valid name on the hub. The base then counts as a plain folder.
+    # In Hugging Face's cache, the path ends in models--OWNER--MODEL/snapshots/REVISION. If that has
+    # no valid name on the hub, `name_of` returns REVISION, and the base counts as a plain folder.
     snapshot = SNAPSHOT.fullmatch(path)
     revision = snapshot[2] if snapshot and name != snapshot[2] else ""
     card = folder / "README.md"
@@ -137,8 +137,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
         file for file in settings_files if file not in ("tokenizer.json", "vocab.json")
     ]
     paths = [hub.download(name, listed.revision, file, say=say) for file in settings_files]
-    # Some files are in sub-folders, so the smallest path is the model's folder. Without any file,
-    # take a folder that does not exist; `contents_of` then says what the model lacks.
+    # The files are in the model's folder or in its sub-folders, which sort after it. Without any
+    # file, take a folder that does not exist; `contents_of` then says what the model lacks.
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):

@@ -47,16 +47,12 @@ def folder_of(bases_dir: Path, base: Base) -> Path:
 
 
 def partial_of(bases_dir: Path, base: Base) -> Path:
-    """Return the folder in which a daemon collects the files that it gets from other peers, until
-    it calls `finish`. This does not create the folder.
-    """
+    """Return the path at which a daemon collects files from other peers, until `finish`."""
     return bases_dir / f"{base.digest}.partial"
 
 
 def is_whole(bases_dir: Path, base: Base) -> bool:
-    """Check whether all files of the base exist with the right sizes. `wrong_files` also checks
-    their hashes.
-    """
+    """Check whether all files of the base exist with the right sizes, without hashing them."""
     folder = folder_of(bases_dir, base)
     return all(_has_size(folder / file.name, file) for file in base.files)
 
@@ -91,8 +87,7 @@ def _has_size(path: Path, file: File) -> bool:
 
 
 def finish(bases_dir: Path, base: Base) -> Path:
-    """Check the files in the folder `partial_of`, rename it to the base's final folder, and return
-    that.
+    """Check the files in `partial_of`, move them to the base's final folder, and return that.
 
     If a file is wrong, it is deleted, and BaseError is raised. Other failures raise OSError.
     """
@@ -149,8 +144,8 @@ def take(
                 break
     if lacking := [file for file in base.files if file not in paths]:
         paths |= _downloaded(base, lacking, sources, may_download, say)
-    # Check the sizes before copying. Copying a download that is too large could get this process
-    # killed, which would leave the partial copy behind.
+    # Check the sizes first. Copying a download that is too large could get this process killed,
+    # which would leave the partial copy behind.
     _refuse([file for file, path in paths.items() if not _has_size(path, file)], paths, base)
     with _staging_folder(bases_dir) as copies:
         for file, path in paths.items():
@@ -163,7 +158,6 @@ def take(
 
 
 def _refuse(wrong: list[File], paths: dict[File, Path], base: Base) -> None:
-    """Raise NotFound if the list of `wrong` files is not empty."""
     if wrong:
         raise NotFound(
             f"{paths[wrong[0]]} is not the pinned file of {base.name}: its SHA-256 differs."
@@ -194,7 +188,7 @@ def _downloaded(
         except BaseError as error:
             reason = f"cannot be downloaded ({error})"
             cause = error
-    # If a source has a file of the right name but with other contents, name the first such file.
+    # A lacking file that exists in a source has other contents there.
     mismatches = [
         f"{source / file.name} is not the pinned file. "
         for source in sources

@@ -81,9 +81,7 @@ class Tokenizer:
             if len(row) <= self.limit:
                 windows.append([row])
                 continue
-            # The text is too long for one window. Cut the tokens between the repeated start and end
-            # into equal slices, and put that start and end around each slice. With a limit of 5,
-            # [CLS] a b c d [SEP] becomes [CLS] a b [SEP] and [CLS] c d [SEP].
+            # With a limit of 5, [CLS] a b c d [SEP] becomes [CLS] a b [SEP] and [CLS] c d [SEP].
             content_tokens = len(row) - before - after
             window_count = math.ceil(content_tokens / (self.limit - before - after))
             slices = pairwise(
@@ -128,7 +126,6 @@ class TextBody(Body):
         self.poolings = poolings
         self.after = after
         self.trims = True
-        # The network's own padding token. It replaces PADDING, which is no valid token id.
         self._filler = getattr(network.config, "pad_token_id", None) or 0
 
     def pooled(self, x: Tensor) -> Tensor:
@@ -150,9 +147,8 @@ def _pool(how: str, states: Tensor, mask: Tensor) -> Tensor:
         return states[:, 0]
     if how == "max":
         return states.masked_fill(mask == 0, -1e9).amax(1)
-    # The other modes are weighted sums of the tokens' states, with the mask as the weights. For
-    # "weightedmean", the mask [1, 1, 1, 0] becomes [1, 2, 3, 0]. For "lasttoken", it becomes [0, 0,
-    # 1, 0].
+    # The other modes weight the tokens' states by the mask. The mask [1, 1, 1, 0] becomes
+    # [1, 2, 3, 0] for "weightedmean", and [0, 0, 1, 0] for "lasttoken".
     if how == "weightedmean":
         mask = mask * mask.cumsum(1)
     elif how == "lasttoken":
@@ -170,14 +166,12 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
     maker = transformers.AutoModelForTextEncoding if is_t5 else transformers.AutoModel
     network = network_in(folder, maker, config)
     library_tokenizer = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
-    # Each token id needs a row in the network's table of embeddings.
     if len(library_tokenizer) > (known := network.get_input_embeddings().num_embeddings):
         raise BaseError(
             f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
             " the model's own tokenizer into its folder"
         )
-    # Find the most tokens of one input. The limit in the configs counts only as far as the network
-    # has position embeddings.
+    # The most tokens of one input: what the configs allow, but no more than there are positions.
     sentence_config = settings(folder, "sentence_bert_config.json")
     limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
     if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:
@@ -212,7 +206,6 @@ def _stages(folder: Path) -> tuple[list[str], nn.Sequential]:
             continue  # this stage is the network itself, which the caller has loaded
         if is_known and kind == "Normalize" and stage is stages[-1]:
             continue  # `Body.forward` normalizes the features anyway
-        # Any other stage must be a pooling or a dense layer, in a sub-folder with the usual name.
         if not (is_known and re.fullmatch(r"\d_(Pooling|Dense)", path) and path.endswith(kind)):
             raise BaseError(
                 f"gossipd does not have its step {stage['type']!r:.80}; take a model {EXAMPLES}"

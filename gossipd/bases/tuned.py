@@ -39,7 +39,6 @@ class Tuned(nn.Module):
     def forward(self, x: Tensor) -> Any:
         if not self._texts:
             return self.head(self._run(x))
-        # Replace each text's token ids by its features, and keep the columns between the texts.
         parts = []
         done = 0
         for start in self._texts:
@@ -48,9 +47,7 @@ class Tuned(nn.Module):
         return self.head(torch.cat([*parts, x[:, done:]], 1))
 
     def _features(self, tokens: Tensor) -> Tensor:
-        """Compute the features of one text in each row. A missing text is all zeros, and gets
-        features of zeros.
-        """
+        """Compute each row's text features. A missing text is all zeros, and gives zeros."""
         has_text = tokens.any(1, keepdim=True)
         # The body would read the zeros of a missing text as TOKENS tokens. To save that work, all
         # but the first become padding. Multiplying by `has_text` then discards the result.
@@ -73,9 +70,7 @@ def inputs(encoder: Encoder, records: Sequence[Any]) -> Tensor:
 
 
 def takes_base(make: Callable[..., Any]) -> bool:
-    """Check whether a job's custom function for making the network has a parameter `base`. Such a
-    function gets the Encoder.
-    """
+    """Check whether a job's own function for making the network wants the Encoder, as `base`."""
     try:
         return "base" in inspect.signature(make).parameters
     except (TypeError, ValueError):
