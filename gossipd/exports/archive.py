@@ -8,11 +8,10 @@ The archive is not compressed, and has these entries:
   maps each name in that file to [name in the script's model, dtype, shape]. If the model cannot be
   exported as a folder, the only key is `refused`, with the reason;
 - `files/NAME`: the folder's other files, such as config.json;
-- `tensors/NAME`: the raw values of the tensors that peers do not exchange, such as frozen weights.
-  NAME is the tensor's name in the script's model.
+- `tensors/NAME`: the raw values of the tensors that the daemon lacks because peers do not exchange
+  them, such as frozen weights. NAME is the tensor's name in the script's model.
 
-The archive never leaves the script's machine. File names contain no path, and the number and size
-of the files are limited.
+The archive never leaves the script's machine.
 """
 
 from __future__ import annotations
@@ -47,8 +46,7 @@ class Saved:
     - `weights`: the name of the safetensors file;
     - `tensors`: for each name in that file, the tensor's name in the script's model, and the
       tensor;
-    - `own`: the script's names of the saved tensors that peers do not exchange. The daemon does not
-      have their values, so the archive includes them;
+    - `own`: the script's names of the saved tensors that peers do not exchange;
     - `files`: the folder's other files.
     """
 
@@ -59,9 +57,7 @@ class Saved:
 
 
 def check_files(sizes: Sequence[tuple[str, int]]) -> None:
-    """Raise ValueError unless the files' names and sizes are allowed in an exported folder. `sizes`
-    has a pair (name, bytes) for each file.
-    """
+    """Raise ValueError unless an exported folder may have files with these (name, bytes)."""
     for name, _ in sizes:
         # A plain name is short, has no path, and does not begin with a dot or a hyphen.
         is_plain = re.fullmatch(r"[A-Za-z0-9_][A-Za-z0-9._-]{0,79}", name) and is_name(name)
@@ -90,8 +86,7 @@ def write(out: IO[bytes], saved: Saved) -> None:
         archive.writestr(RECIPE, json.dumps({"weights": saved.weights, "tensors": recipe_tensors}))
         for path in saved.files:
             archive.write(path, FILES + path.name)
-        # Add the tensors that the daemon does not have, by their names in the script's model. Each
-        # is copied to the CPU in chunks, so that a large one needs little memory.
+        # Copy each tensor to the CPU in chunks, so that a large one needs little memory.
         sources = dict(saved.tensors.values())
         for source in sorted(saved.own):
             with archive.open(TENSORS + source, "w", force_zip64=True) as entry:
@@ -101,8 +96,6 @@ def write(out: IO[bytes], saved: Saved) -> None:
 
 
 def write_refusal(out: IO[bytes], reason: str) -> None:
-    """Write an archive that only says why this model cannot be exported as a folder. Raises
-    OSError.
-    """
+    """Write an archive that only says why no folder can be exported. Raises OSError."""
     with zipfile.ZipFile(out, "w") as archive:
         archive.writestr(RECIPE, json.dumps({"refused": reason}))

@@ -22,7 +22,6 @@ from gossipd.messages import ASK_OPERATOR, Message
 class Search:
     """A search for the files of one base.
 
-    - `base`: the pin;
     - `places`: the folders in which to look first;
     - `download`: whether the base may be downloaded from the hub.
     """

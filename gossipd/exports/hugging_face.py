@@ -73,8 +73,9 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     state = {unwrapped_name(model, k): v for k, v in model.state_dict(keep_vars=True).items()}
     state = {name: value for name, value in state.items() if isinstance(value, torch.Tensor)}
     exchanged = [name for name, _ in (*weights.parameters, *weights.buffers)]
-    # Give the libraries tensors on the device `meta`, which have no values. So the libraries
-    # neither copy weights nor gather them from other processes.
+    # Let the library rename stand-ins of the tensors, and find each one's original by its `id()`.
+    # The stand-ins are on the device `meta` and have no values, so the library neither copies
+    # weights nor gathers them from other processes.
     meta_state, model_name_by_meta_id = _meta_copies(state, exchanged)
     has_adapter = _is_instance_of(model, "peft", "PeftModel") or getattr(
         model, "_hf_peft_config_loaded", False
@@ -83,7 +84,7 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
         tensors_by_saved_name = _adapter_tensors(model, meta_state, exchanged, folder)
     else:
         tensors_by_saved_name = _full_model_tensors(model, meta_state, folder)
-    # A tensor that is none of the meta copies was computed by the library. The learner could not
+    # A tensor that is none of the stand-ins was computed by the library. The learner could not
     # repeat that computation when it exports the model.
     if computed_names := [
         name
@@ -108,11 +109,10 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
 
 
 def _meta_copies(state: State, exchanged: list[str]) -> tuple[State, dict[int, str]]:
-    """Copy `state` to the device `meta`. Also return a map from each copy's `id()` to the name of
-    its original.
+    """Return stand-ins for `state`, and the name of each one's original by the stand-in's `id()`.
 
-    A tied tensor has several names, which share one copy. The map has its canonical name: the name
-    under which it is exchanged, or else its first name.
+    A tied tensor has several names, which share one stand-in. The map has its canonical name: the
+    name under which it is exchanged, or else its first name.
     """
     import torch
 
@@ -144,8 +144,8 @@ def _full_model_tensors(model: Any, state: State, folder: Path) -> State:
     config.save_pretrained(folder)
     if model.can_generate():
         model.generation_config.save_pretrained(folder)
-    # When transformers loads a model, it ties again the weights that it has tied itself, so their
-    # duplicate names are not saved. Weights tied by the script must be saved under every name.
+    # transformers restores its own ties between weights when it loads a model, so such a weight is
+    # saved only once. Weights that the script has tied must be saved under every name.
     tied = getattr(model, "all_tied_weights_keys", None) or {}
     unsaved_names = {
         name for name, tied_to in tied.items() if state.get(name) is state.get(tied_to)
@@ -246,9 +246,7 @@ def _unwrapped(model: Any) -> Any:
 
 
 def _is_instance_of(model: Any, library: str, kind: str) -> bool:
-    """Check whether the model is an instance of the class named `kind` from `library`, without
-    importing that library.
-    """
+    """Like `isinstance` for the class named `kind`, without importing its `library`."""
     return any(
         ancestor.__name__ == kind and ancestor.__module__.partition(".")[0] == library
         for ancestor in type(model).__mro__

@@ -47,7 +47,6 @@ class ModelWithBase(Model):
     def __init__(
         self, facts: Mapping[str, Any], tensors: dict[str, Tensor], search: Search
     ) -> None:
-        """`search` describes the base, and finds its files on this machine or on the hub."""
         super().__init__(facts, tensors)
         self.base = search.base
         self._search = search
