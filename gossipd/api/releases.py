@@ -11,7 +11,7 @@ Answer = TypeVar("Answer", bound=Mapping[str, object])
 
 
 def has_key(answer: Mapping[str, object], key: str) -> bool:
-    """Whether an answer has a key. For a declared one, type checkers take `in` to be true."""
+    """Like `key in answer`, which type checkers assume to be true for a required key."""
     return key in answer
 
 

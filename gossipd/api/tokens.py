@@ -1,7 +1,4 @@
-"""The result types of `token.*` and `dashboard.open`, which grant access to the control API.
-
-A named token can be listed and revoked by its name.
-"""
+"""The result types of `token.*` and `dashboard.open`, which grant access to the control API."""
 
 from typing import Annotated, TypedDict
 
