@@ -101,8 +101,8 @@ def size(name: str, revision: str, file: str, *, say: Tell = None) -> int:
     client = _client()
 
     def ask() -> int:
-        address = client.hf_hub_url(name, file, revision=revision)
-        return int(client.get_hf_file_metadata(address, timeout=ANSWER_S).size or 0)
+        url = client.hf_hub_url(name, file, revision=revision)
+        return int(client.get_hf_file_metadata(url, timeout=ANSWER_S).size or 0)
 
     return _with_retries(ask, name, say)
 

@@ -136,12 +136,12 @@ class Base:
     @classmethod
     def read(cls, table: object) -> Base:
         """Read and check a pin from an untrusted source. Raises BaseError."""
-        texts = ("name", "kind", "library", "licence", "revision", "prefix")
+        text_keys = ("name", "kind", "library", "licence", "revision", "prefix")
         if not isinstance(table, dict):
             raise BaseError("the pin must be a table")
-        if unknown := table.keys() - {*texts, "width", "files", "gated", NEEDS_UPGRADE}:
+        if unknown := table.keys() - {*text_keys, "width", "files", "gated", NEEDS_UPGRADE}:
             raise BaseError(f"the pin has the unknown key {min(unknown)!r:.80}")
-        fields = {key: table.get(key, "") for key in texts}
+        fields = {key: table.get(key, "") for key in text_keys}
         for key, text in fields.items():
             if not isinstance(text, str) or len(text) > MAX_TEXT or not text.isprintable():
                 raise BaseError(f"the pin's {key} must be at most {MAX_TEXT} printable characters")

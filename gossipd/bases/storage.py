@@ -143,7 +143,7 @@ def take(
                 paths[file] = place / file.name
                 break
     if lacking := [file for file in base.files if file not in paths]:
-        paths |= _downloaded(base, lacking, sources, may_download, say)
+        paths |= _download(base, lacking, sources, may_download, say)
     # Check the sizes first. Copying a download that is too large could get this process killed,
     # which would leave the partial copy behind.
     _refuse([file for file, path in paths.items() if not _has_size(path, file)], paths, base)
@@ -165,7 +165,7 @@ def _refuse(wrong: list[File], paths: dict[File, Path], base: Base) -> None:
         )
 
 
-def _downloaded(
+def _download(
     base: Base,
     lacking: list[File],
     sources: list[Path],

@@ -52,7 +52,7 @@ class Tokenizer:
         """`split` is the tokenizer of transformers. `prefix` is put before each text, and `lowers`
         is true if texts are converted to lower case.
         """
-        self._split = split
+        self._tokenize = split
         self.limit = limit
         self._prefix = prefix
         self._lowers = lowers
@@ -71,8 +71,8 @@ class Tokenizer:
         """
         # Tokenize a sample text to see where the tokenizer adds special tokens. For BERT, that
         # gives [CLS] a [SEP], and so the mask [1, 0, 1].
-        special = self._split("a", return_special_tokens_mask=True)["special_tokens_mask"]
-        prefix = self._split(self._prefix.strip(), add_special_tokens=False)["input_ids"]
+        special = self._tokenize("a", return_special_tokens_mask=True)["special_tokens_mask"]
+        prefix = self._tokenize(self._prefix.strip(), add_special_tokens=False)["input_ids"]
         # `before` and `after` count the tokens that every window repeats at its start and end.
         before = special.index(0) + min(len(prefix), self.limit // 2)
         after = special[::-1].index(0)
@@ -103,7 +103,7 @@ class Tokenizer:
         # Replace lone surrogates, which are not valid UTF-8, by "?".
         texts = [text.encode(errors="replace").decode() for text in texts]
         texts = [text.lower() for text in texts] if self._lowers else texts
-        return [*self._split(texts, truncation=True, max_length=limit)["input_ids"]]
+        return [*self._tokenize(texts, truncation=True, max_length=limit)["input_ids"]]
 
 
 def padded(rows: Sequence[list[int]], length: int | None = None) -> Tensor:
@@ -126,14 +126,14 @@ class TextBody(Body):
         self.poolings = poolings
         self.after = after
         self.trims = True
-        self._filler = getattr(network.config, "pad_token_id", None) or 0
+        self._pad_token_id = getattr(network.config, "pad_token_id", None) or 0
 
     def pooled(self, x: Tensor) -> Tensor:
         """Compute the features [n, width] from the token ids `x` [n, tokens]."""
         if self.trims:
             x = x[:, : max(1, int((x != PADDING).sum(1).max()))]
         mask = (x != PADDING).long()
-        tokens = x.long().masked_fill(x == PADDING, self._filler)
+        tokens = x.long().masked_fill(x == PADDING, self._pad_token_id)
         # The network's first output is the last hidden state of each token.
         states = self.network(input_ids=tokens, attention_mask=mask, return_dict=True)[0]
         parts = [_pool(how, states, mask[..., None].to(states.dtype)) for how in self.poolings]

@@ -76,7 +76,7 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     # Let the library rename stand-ins of the tensors, and find each one's original by its `id()`.
     # The stand-ins are on the device `meta` and have no values, so the library neither copies
     # weights nor gathers them from other processes.
-    meta_state, model_name_by_meta_id = _meta_copies(state, exchanged)
+    meta_state, model_name_by_meta_id = _stand_ins(state, exchanged)
     has_adapter = _is_instance_of(model, "peft", "PeftModel") or getattr(
         model, "_hf_peft_config_loaded", False
     )
@@ -108,7 +108,7 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     return archive.Saved(ADAPTER if has_adapter else MODEL, tensors, frozen_names, files)
 
 
-def _meta_copies(state: State, exchanged: list[str]) -> tuple[State, dict[int, str]]:
+def _stand_ins(state: State, exchanged: list[str]) -> tuple[State, dict[int, str]]:
     """Return stand-ins for `state`, and the name of each one's original by the stand-in's `id()`.
 
     A tied tensor has several names, which share one stand-in. The map has its canonical name: the

@@ -198,24 +198,24 @@ class FitCorrection:
 
     def _keep_mean(self, returned: list[Array]) -> str:
         """Store the matches and the mean gradient. Returns why that is not possible, or ''."""
-        fitted = self._fit_optimizer
+        fit_optimizer = self._fit_optimizer
         start = self._start
-        if fitted is None or start is None:
+        if fit_optimizer is None or start is None:
             return NO_OPTIMIZER
         if [array.shape for array in returned] != [array.shape for array in start]:
             return OTHER_RESULT
         # Step 1: get the mean gradient, in the order of the optimizer's weights.
-        weight_places = _slices([weight.numel() for weight in fitted.weights])
-        gradients = np.zeros(sum(weight.numel() for weight in fitted.weights), np.float32)
-        if not gradients.size or not fitted.correction.write_mean(gradients.data):
+        weight_places = _slices([weight.numel() for weight in fit_optimizer.weights])
+        gradients = np.zeros(sum(weight.numel() for weight in fit_optimizer.weights), np.float32)
+        if not gradients.size or not fit_optimizer.correction.write_mean(gradients.data):
             return NO_OPTIMIZER
 
         # Step 2: keep the candidates that still equal their weight after the fit. Several
         # candidates are harmless only if the weight has no gradient; it then stays unmatched.
-        equal = _equal_arrays(fitted.weights, fitted.candidates, returned)
+        equal = _equal_arrays(fit_optimizer.weights, fit_optimizer.candidates, returned)
         matches: list[int | None] = []
         for candidates, remaining, place in zip(
-            fitted.candidates, equal, weight_places, strict=True
+            fit_optimizer.candidates, equal, weight_places, strict=True
         ):
             if candidates and not remaining:
                 return OTHER_RESULT
@@ -229,7 +229,7 @@ class FitCorrection:
 
         # Step 3: store the gradient in the order of the arrays. Unmatched arrays get zeros.
         self._matches = matches
-        self.optimizer_kind = fitted.correction.optimizer_kind
+        self.optimizer_kind = fit_optimizer.correction.optimizer_kind
         array_places = _slices([array.size for array in start])
         self._mean = np.zeros(array_places[-1].stop, np.float32)
         for match, place in zip(matches, weight_places, strict=True):

@@ -164,7 +164,7 @@ class ServerRun:
             call.apply_defaults()
             if not {"initial_arrays", "num_rounds"} <= call.arguments.keys():
                 return start(strategy, *arguments, **options)
-            started = MessageStrategy(strategy, self._grid, call.arguments)
+            adapted_strategy = MessageStrategy(strategy, self._grid, call.arguments)
             # A subclass's own `start` may prepare the strategy, so it runs first. If it calls the
             # base class's `start`, the replacement of that method trains. If it tries to send
             # messages, it has its own loop over the rounds, and the training below replaces that.
@@ -175,7 +175,7 @@ class ServerRun:
                     f"gossipd runs the rounds in place of the loop in {kind.__name__}.start. What"
                     " that loop logs or saves is left out; see: gossipctl metrics"
                 )
-            outcome = self._train_once(started)
+            outcome = self._train_once(adapted_strategy)
             return Result(
                 arrays=array_record(outcome.arrays),
                 train_metrics_clientapp=_records(outcome.train_metrics),

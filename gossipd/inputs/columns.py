@@ -172,10 +172,10 @@ def matched(wanted: Iterable[str], present: Iterable[str]) -> dict[str, str]:
     pairs = {name: name for name in wanted if name in present}
     for normalize in (one_line, _plain_with_remark, plain):
         used = set(pairs.values())
-        unmatched_present = _by_simple_name(
+        unmatched_present = _by_normalized_name(
             (name for name in present if name not in used), normalize
         )
-        unmatched_wanted = _by_simple_name(
+        unmatched_wanted = _by_normalized_name(
             (name for name in wanted if name not in pairs), normalize
         )
         for normalized, wanted_names in unmatched_wanted.items():
@@ -202,10 +202,12 @@ def _have_different_remarks(name: str, other: str) -> bool:
     return len(remarks) == 2 and bool(remark_in(name) or remark_in(other))
 
 
-def _by_simple_name(names: Iterable[str], simple: Callable[[str], str]) -> dict[str, list[str]]:
+def _by_normalized_name(
+    names: Iterable[str], normalize: Callable[[str], str]
+) -> dict[str, list[str]]:
     groups: dict[str, list[str]] = {}
     for name in names:
-        groups.setdefault(simple(name), []).append(name)
+        groups.setdefault(normalize(name), []).append(name)
     return groups
 
 
@@ -263,8 +265,8 @@ def with_features(columns: Columns, features: int) -> Columns:
     """Return a copy in which each column that the base reads has `features` inputs. That number is
     stored as the column's `buckets`.
     """
-    texts = base_columns(columns)
-    return {**columns, **{name: {**columns[name], "buckets": features} for name in texts}}
+    names = base_columns(columns)
+    return {**columns, **{name: {**columns[name], "buckets": features} for name in names}}
 
 
 def features_in(columns: Columns, inputs: int) -> int:

@@ -102,8 +102,8 @@ def table(
     return nn.Sequential(layers)
 
 
-def _table_weights(inputs: int, numbers: int, hidden: int, classes: int) -> int:
-    features = inputs + numbers * sum(bends_of(numbers))
+def _table_weights(inputs: int, bent_inputs: int, hidden: int, classes: int) -> int:
+    features = inputs + bent_inputs * sum(bends_of(bent_inputs))
     # The hidden layer, and the output layer. Each "+ 1" is a bias.
     return (features + 1) * hidden + (features + hidden + 1) * classes
 
@@ -180,7 +180,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
     features, whose number is limited.
     """
     widths = [math.prod(input_shape)]  # the input width of each linear layer
-    filters = 0
+    convolution_weights = 0
     try:
         if name == "mlp":
             widths += _counts("hidden", options.get("hidden", [HIDDEN]))
@@ -191,13 +191,15 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
             # convolutions remove 4 pixels, unless the image is small and therefore padded.
             pooled = [(side - 4) // 2 if min(sides) >= 6 else (side + 1) // 2 for side in sides]
             # Each output channel has a 3x3 kernel for each input channel, and a bias.
-            filters = (9 * depth + 1) * first + (9 * first + 1) * second
+            convolution_weights = (9 * depth + 1) * first + (9 * first + 1) * second
             hidden = _counts("hidden", [options.get("hidden", HIDDEN)])
             widths = [second * math.prod(pooled), *hidden]
         elif name == "convnet":
             depths = [input_shape[0], *_counts("channels", options.get("channels", BLOCKS))]
             # Each output channel has its 3x3 kernels, and the scale and shift of GroupNorm.
-            filters = sum((9 * before + 2) * after for before, after in itertools.pairwise(depths))
+            convolution_weights = sum(
+                (9 * before + 2) * after for before, after in itertools.pairwise(depths)
+            )
             widths = depths[-1:]
         elif name == "table":
             hidden = options.get("hidden", TABLE_HIDDEN)
@@ -208,7 +210,7 @@ def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[
         return 0
     # Add the linear layers, where each output has a weight for each input, and a bias.
     layers = itertools.pairwise([*widths, classes])
-    return filters + sum((inputs + 1) * outputs for inputs, outputs in layers)
+    return convolution_weights + sum((inputs + 1) * outputs for inputs, outputs in layers)
 
 
 def check_weights(count: int) -> None:

@@ -142,7 +142,7 @@ def pixels(
                 part = part.convert("RGB")  # also for palettes
             return part.convert(MODES[colours])
 
-        small = _resized(upright, size, converted, is_plain=conversion.are_as_stored)
+        small = _resized(upright, size, converted, changes_only_mode=conversion.are_as_stored)
     array = numpy.array(small)
     return array[None] if array.ndim == 2 else numpy.ascontiguousarray(array.transpose(2, 0, 1))
 
@@ -241,7 +241,7 @@ def _upright(image: Image) -> Image:
 
 
 def _resized(
-    image: Image, size: int, converted: Callable[[Image], Image], *, is_plain: bool
+    image: Image, size: int, converted: Callable[[Image], Image], *, changes_only_mode: bool
 ) -> Image:
     """Apply the function `converted` to the picture, and resize it to a square of `size` pixels.
 
@@ -254,7 +254,7 @@ def _resized(
     if image.width * image.height <= LARGE_PIXELS:
         return converted(image).resize(*square)
     mode = converted(image.crop((0, 0, 1, 1))).mode
-    if is_plain and image.mode in (mode, "L"):
+    if changes_only_mode and image.mode in (mode, "L"):
         return image.resize(*square).convert(mode)
     is_grey = mode == "L" or image.mode in GREY
     channel = Image.new("L", image.size)

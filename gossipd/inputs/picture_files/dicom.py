@@ -86,7 +86,7 @@ def ids_of(file: Path) -> Ids:
     be used, and PictureDamaged."""
     with _quietly("its DICOM header is damaged"):
         header = _read(file, with_pixels=False)
-        _decoder(header)  # only for its checks
+        _checked_plugin(header)  # only for its checks
         return Ids(*(str(header.get(name) or "") for name in ("PatientID", "StudyInstanceUID")))
 
 
@@ -107,8 +107,8 @@ def ct_window(file: Path) -> tuple[float, float] | None:
 
 def _is_ct(data: Any) -> bool:
     """Whether the values are Hounsfield units."""
-    scale = _header_part(data, "PixelValueTransformationSequence")
-    return data.get("Modality") == "CT" and "RescaleIntercept" in scale
+    modality_settings = _header_part(data, "PixelValueTransformationSequence")
+    return data.get("Modality") == "CT" and "RescaleIntercept" in modality_settings
 
 
 def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
@@ -122,7 +122,7 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
 
     with _quietly("it is a DICOM file that is damaged or cut off"):
         data = _read(file, with_pixels=True)
-        plugin = _decoder(data)
+        plugin = _checked_plugin(data)
         if file.stat().st_size > MAX_BYTES:
             raise PictureDamaged(f"it is too large; {LIMIT}")
         # Of compressed data, decode only the first frame, however many frames the data hold.
@@ -207,7 +207,7 @@ def _check_inflated_size(file: Path) -> None:
                 raise PictureDamaged(f"it is too large; {LIMIT}")
 
 
-def _decoder(header: Any) -> str:
+def _checked_plugin(header: Any) -> str:
     """Check that the pixels can be decoded, and return the name of the pydicom plugin to use; ''
     lets pydicom choose. Raises PictureRefused, PictureDamaged.
     """

@@ -208,7 +208,7 @@ class GradientCorrection:
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
         # Dense gradients of the same sign and dtype can be one flat tensor.
-        by_kind: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
+        by_sign_and_dtype: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
             self._has_sparse_gradients |= gradient is not None and gradient.is_sparse
@@ -216,9 +216,9 @@ class GradientCorrection:
                 continue
             is_plain = type(gradient) is torch.Tensor and not gradient.requires_grad
             local = gradient if is_plain else local_shard(gradient)
-            by_kind.setdefault((sign, local.dtype), {})[slot] = local
+            by_sign_and_dtype.setdefault((sign, local.dtype), {})[slot] = local
         self._rebundle_if_moved()
-        for (sign, dtype), gradients in by_kind.items():
+        for (sign, dtype), gradients in by_sign_and_dtype.items():
             for bundle in self._bundles:
                 self._correct_bundle(bundle, optimizer, gradients, sign=sign, dtype=dtype)
 
@@ -273,17 +273,17 @@ class GradientCorrection:
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
         self._look_ahead(bundle, unscaled_flat, parts)
-        gradients = pieces(flat)
-        unscaled = gradients if unscaled_flat is flat else pieces(unscaled_flat)
+        gradient_pieces = pieces(flat)
+        unscaled_pieces = gradient_pieces if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
         for index, total in enumerate(pieces(bundle.total)):
             if bundle.is_stale:
                 total.zero_()
-            total.add_(unscaled[index], alpha=sign)
+            total.add_(unscaled_pieces[index], alpha=sign)
             if correction_pieces is not None:
                 # `sign().abs_()` is 0 where the gradient is 0, and 1 elsewhere.
-                gradients[index].addcmul_(
-                    correction_pieces[index], gradients[index].sign().abs_(), value=sign
+                gradient_pieces[index].addcmul_(
+                    correction_pieces[index], gradient_pieces[index].sign().abs_(), value=sign
                 )
         bundle.is_stale = False
 

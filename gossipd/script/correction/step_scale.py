@@ -53,8 +53,8 @@ class ScaledRates:
         for group in optimizer.param_groups:
             rate = group["lr"]
             if not hasattr(rate, "mul_"):
-                slowdown = self._lower_momentum(group, factor) if _is_sgd(optimizer) else 1.0
-                self._set(group, "lr", rate * factor / slowdown)
+                momentum_effect = self._lower_momentum(group, factor) if _is_sgd(optimizer) else 1.0
+                self._set(group, "lr", rate * factor / momentum_effect)
             elif rate not in self._tensors:  # parameter groups may share one tensor
                 # Scale in place, because a compiled step may depend on the tensor's address. The
                 # momentum stays, because a new one would make torch compile the step again.

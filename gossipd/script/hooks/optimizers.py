@@ -116,7 +116,7 @@ class Optimizers:
         """
         values: dict[str, list[str]] = {"optimizer": [type(inner).__name__ for inner in self.all]}
         for optimizer in self.all:
-            for name, texts in _first_settings(optimizer).items():
+            for name, texts in _initial_settings(optimizer).items():
                 values.setdefault(name, []).extend(texts)
         return {name: ", ".join(dict.fromkeys(texts)) for name, texts in values.items()}
 
@@ -239,7 +239,7 @@ class Optimizers:
         self._callback(steps)
 
 
-def _first_settings(optimizer: Any) -> dict[str, list[str]]:
+def _initial_settings(optimizer: Any) -> dict[str, list[str]]:
     """Return the initial hyperparameters, as far as they are known: for each name, the value in
     each parameter group.
 
