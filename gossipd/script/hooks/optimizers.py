@@ -51,8 +51,7 @@ TRANSPARENT_PACKAGES = (
 PERTURBING_METHODS = ("first_step", "ascent_step")
 # A new optimizer may train weights of the model that no known optimizer trains. After this many
 # steps in a row, it replaces the counted one. A guess: a Wasserstein GAN's critic takes up to 100
-# in a
-# row.
+# in a row.
 PATIENCE = 200
 # The keys of the momentum in an optimizer's state, as torch names them.
 MOMENTUM_KEYS = ("momentum_buffer", "exp_avg")
