@@ -8,7 +8,7 @@ The laboratory writes the file SETUP, with these keys:
 - `pools`: whether this run is the pooled baseline;
 - `shared_seed`: the seed with which all owners begin, so that they split a data set at random in
   the same way;
-- `own_seed`: torch's seed from `attach` on, unless the script has set a seed itself.
+- `own_seed`: torch's seed from `attach` on, unless the script has replaced the shared seed.
 
 The script writes the file PROPOSAL. It has the fitted job, and the facts on which the choice of the
 algorithm depends. The laboratory listens for the scripts once it has read the first owner's
@@ -51,7 +51,7 @@ class Laboratory:
     def __init__(
         self, folder: Path, fitter: JobFitter, trained: TrainedModel, optimizers: Optimizers | None
     ) -> None:
-        """Read SETUP from the owner's `folder`, and prepare the script for the simulation."""
+        """Read SETUP from the owner's `folder`, and seed torch."""
         import torch
 
         setup = json.loads((folder / SETUP).read_bytes())
@@ -67,7 +67,6 @@ class Laboratory:
         self._pooled = None
         if setup["pools"] and parameters:
             self._pooled = PooledGradients(parameters, optimizers)
-        # If torch still has the shared seed, the script has set no seed of its own.
         if torch.initial_seed() == setup["shared_seed"]:
             torch.manual_seed(setup["own_seed"])
 
@@ -91,8 +90,8 @@ class Laboratory:
     def connect(self, target: Target, hello: Hello) -> Attachment:
         """Write the proposal, wait until the laboratory listens, and attach. Raises Refused.
 
-        `target` says where the laboratory listens. What it cannot simulate raises SystemExit,
-        because after Refused the script might go on training alone.
+        A script that the laboratory cannot simulate raises SystemExit, because after Refused the
+        script might go on training alone.
         """
         # A script connects a second time if it has unfrozen more layers (`has_grown`), or if it has
         # lost the connection. The laboratory supports neither.
@@ -103,10 +102,8 @@ class Laboratory:
             raise SystemExit(f"gossipd: {IS_PRIVATE if is_private else SEVERAL_PROCESSES}")
         proposal = {
             "job": self._job,
-            # Why the script's gradients cannot be corrected by SCAFFOLD, or ''.
             "uncorrected": hello.why_uncorrected or "",
-            # Whether the script's number of records is known; 1 stands for an unknown number.
-            "has_samples": hello.samples > 1,
+            "has_samples": hello.samples > 1,  # 1 stands for an unknown number
             "has_gradients": self._has_gradients,
             # False for a Flower client, which trains a whole round in one call.
             "has_single_steps": hello.follows_clock,

@@ -10,8 +10,8 @@ that memory. It reads requests from standard input, and answers each with a line
     {"poll": ID}      →  its exit code, or null while it runs
 
 Rules kept here:
-- if an import fails, or touches the GPU, which no fork could use afterwards, each owner starts
-  a new Python interpreter;
+- a fork cannot use a GPU that its parent has opened. So if an import opens the GPU, or fails, each
+  owner starts a new Python interpreter;
 - the server ends when its standard input closes, and an owner ends with its parent process;
 - this module is in the package `gossipd`, because the script may have modules of its own that are
   called `learner` or `cli`.
@@ -48,7 +48,6 @@ class Start:
 
     - `words`: the arguments after `python`, such as ["train.py", "--lr", "0.1"];
     - `directory`: the working directory;
-    - `environment`: the environment variables;
     - `log`: the file that gets all output;
     - `seed`: the seed for random, numpy and torch.
     """
@@ -60,9 +59,8 @@ class Start:
     seed: int
 
     def command(self) -> list[str]:
-        """Return the command of a new process, which has to get the `environment`."""
-        # Other users of the machine can read a command line, so it must not contain the
-        # environment.
+        """Return the command of a new process. Pass the `environment` separately, because other
+        users of the machine can read a command line."""
         without_environment = asdict(replace(self, environment={}))
         return [sys.executable, "-P", "-m", MODULE, "run", json.dumps(without_environment)]
 
@@ -71,7 +69,7 @@ def run(start: Start) -> None:
     """Run the script in this process, as Python would."""
     threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
     _seed_generators(start.seed)
-    atexit.unregister(end_all)  # the peers are ended below instead
+    atexit.unregister(end_all)
     try:
         if start.words[0] == "-m":
             sys.argv = list(start.words[1:])
@@ -105,7 +103,8 @@ def _end_with(parent: int) -> None:
 
 
 def _seed_generators(seed: int) -> None:
-    """Seed without an import, because the script may set variables that a library reads then."""
+    """Seed each library when the script imports it. An import here would be too early: the script
+    may first set environment variables that the library reads at its import."""
     random.seed(seed)
     after_import("numpy.random", lambda module: module.seed(seed % 2**32))
     after_import("torch", lambda torch: torch.manual_seed(seed))
@@ -132,7 +131,6 @@ def serve(modules: Sequence[str]) -> None:
 
 
 def _become_owner(start: Start, *, needs_new_python: bool) -> None:
-    """In a fork of the server, redirect the standard streams and run the script."""
     with open(os.devnull, "rb") as no_input, open(start.log, "ab") as log:
         os.dup2(no_input.fileno(), sys.stdin.fileno())
         os.dup2(log.fileno(), sys.stdout.fileno())
@@ -165,7 +163,8 @@ def _has_touched_gpu() -> bool:
 
 
 def _is_bad_fork() -> bool:
-    """Whether PyTorch refuses its GPU in this fork, as after a mere count of the devices."""
+    """Whether PyTorch refuses its GPU in this fork, as it may if the server has merely counted the
+    devices."""
     backends = (sys.modules.get(name) for name in ("torch.cuda", "torch.xpu"))
     return any(backend._is_in_bad_fork() for backend in backends if backend)  # noqa: SLF001
 

@@ -1,8 +1,8 @@
 """Replaces a script's gradients by the mean of all owners', for the pooled baseline.
 
 As with DistributedDataParallel, the gradients are averaged at the end of each backward pass. So
-clipping and a GradScaler see the mean. They are averaged again before each optimizer step, which
-keeps the owners synchronized if they accumulate different numbers of batches.
+clipping and a GradScaler see the mean. They are averaged again before each optimizer step. So
+owners that accumulate different numbers of batches wait for each other there.
 
 The script and the laboratory (`learner.lab.scripts.pooling`) exchange these messages:
 - `pool`, from the script, passes a segment of float32 values: the gradients of all parameters, and
