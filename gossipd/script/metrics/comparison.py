@@ -24,8 +24,9 @@ JOINT_MODELS = ("last", "best")
 def write_metrics(
     file: Path, evaluate: Callable[[], dict[str, Any]], weights: Weights | None
 ) -> None:
-    """Write the metrics of the script's own model to `file`. Beside it, write NAME.json with the
-    whole evaluation of each model. This overwrites the script's weights."""
+    """Write the metrics of the script's own model to `file`. If there are predictions, also write
+    each model's whole evaluation beside it: alone.json, last.json and best.json. This overwrites
+    the script's weights."""
     answer = _evaluate_seeded(evaluate)
     file.write_text(json.dumps(answer["figures"]), encoding="utf-8")
     if "predictions" not in answer:

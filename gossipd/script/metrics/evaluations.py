@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 Metrics = Mapping[str, Any]
 ARRAY_KEYS = ("outputs", "probabilities", "targets", "groups")
-# With more outputs than this (11 MB as JSON), only a fixed sample of the records is sent.
+# With more outputs than this (11 MB as JSON), only a sample of the records is sent.
 MAX_OUTPUTS = 1 << 21
 MIN_PROBABILITY = 1e-7  # a probability of 0 or 1 has no logit
 
@@ -52,7 +52,7 @@ class Evaluations:
         ranks: Ranks | None = None,
     ) -> None:
         """`models` are the torch modules that `evaluate` uses."""
-        self._evaluate = evaluate  # None also after a result that could not be read
+        self._evaluate = evaluate
         self._ranks = ranks or Ranks()
         self._record_counter = RecordCounter(models)
 
@@ -65,7 +65,7 @@ class Evaluations:
         - `counted`: without predictions, a lower bound on the number of records behind the
           accuracy, if a bound is known.
 
-        If the result cannot be read, `evaluate` is not called again.
+        If the result cannot be read, this prints why, and `evaluate` is never called again.
         """
         return self._read(self._call())
 
@@ -86,9 +86,6 @@ class Evaluations:
             return self._evaluate() if self._evaluate is not None else {}
 
     def _read(self, result: Any) -> dict[str, Any]:
-        """Convert what `evaluate` has returned to the fields that `answer` describes. If that
-        fails, print why, and never call `evaluate` again.
-        """
         try:
             arrays = {
                 name: value
@@ -107,7 +104,6 @@ class Evaluations:
             )
             return {"figures": {}}
         answer: dict[str, Any] = {"figures": metrics}
-        # An accuracy without predictions: add the number of records behind it, as far as known.
         if not arrays and "accuracy" in metrics:
             if isinstance(result, CountedMetrics):
                 records = result.records
@@ -116,8 +112,7 @@ class Evaluations:
             if records:
                 answer["counted"] = records
             return answer
-        # Records are counted only for a bare accuracy. This script returns something else, so its
-        # forward passes need not be watched any longer.
+        # Stop counting records, because only an accuracy without predictions needs their number.
         if arrays or metrics:
             self._record_counter.stop()
         try:
@@ -136,8 +131,8 @@ class LateEvaluations:
 
     def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
         self._models = [weakref.ref(model) for model in models]
-        # `_reference()` returns `evaluate`, or None once that is freed. The reference is weak if
-        # the function could keep the model alive: as a method, by a closure, or by a default
+        # `_reference()` returns `evaluate`, or None once that is freed. The reference is weak only
+        # if the function could keep the model alive: as a method, by a closure, or by a default
         # argument.
         self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
         if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
@@ -170,7 +165,7 @@ def in_evaluation_mode(model: Any, evaluate: Callable[[], Metrics]) -> Callable[
                 module.eval()
             metrics = evaluate()
         for module in _with_children(models):
-            # FSDP2 would go on with the weights that it has gathered.
+            # After a forward pass, FSDP2 may keep the gathered weights and use them again.
             if hasattr(module, "reshard"):
                 module.reshard()
         return metrics
@@ -199,7 +194,8 @@ def _is_array(value: Any) -> bool:
 
 
 def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
-    """Encode arrays or lists with a row for each record as JSON. Raises ValueError, TypeError."""
+    """Encode arrays or lists that have a row for each record. Each becomes base64: of float32
+    values, or of int64 hashes for `groups`. Raises ValueError, TypeError."""
     output_keys = [name for name in ("outputs", "probabilities") if name in arrays]
     if len(output_keys) != 1 or "targets" not in arrays:
         raise ValueError('give "targets", and either "outputs" or "probabilities"')
@@ -207,15 +203,13 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
     lengths = {name: len(values) for name, values in rows.items()}
     if len(set(lengths.values())) != 1 or not (record_count := lengths["targets"]):
         raise ValueError(f"each array needs a row for each record, not {lengths}")
-    # If there are too many outputs, send a sample. The fixed seed picks the same records each time.
     first_row = rows[output_keys[0]][0]
     max_records = max(
         1, MAX_OUTPUTS // max(1, len(first_row) if isinstance(first_row, list) else 1)
     )
-    if record_count > max_records:
+    if record_count > max_records:  # the fixed seed picks the same records each time
         sampled_indices = sorted(random.Random(0).sample(range(record_count), max_records))
         rows = {name: [values[index] for index in sampled_indices] for name, values in rows.items()}
-    # Each array becomes base64: of float32 values, or of one int64 for each record's group.
     encoded: dict[str, Any] = {"records": min(record_count, max_records)}
     for name in (*output_keys, "targets"):
         encoded[name] = base64.b64encode(_floats(name, rows[name])).decode()
@@ -225,7 +219,6 @@ def pack_predictions(arrays: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _rows(name: str, values: Any) -> list[Any]:
-    """Convert a tensor, an array or a list to a plain list with one entry for each record."""
     if getattr(values, "ndim", 1) > 2:
         raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
     if hasattr(values, "to_local"):
@@ -257,9 +250,8 @@ def _group_id(group: Any) -> bytes:
 
 
 def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
-    """Decode the result of `pack_predictions` for the job's task, with the outputs as logits. With
-    two classes, a single output is the logit of class 1. Raises ValueError, whose message says what
-    the script's owner has to change.
+    """Decode the result of `pack_predictions` for the job's task, with the outputs as logits.
+    Raises ValueError, whose message says what the script's owner has to change.
     """
     import torch
 
@@ -276,8 +268,7 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         groups = read("groups", torch.int64).reshape(len(y)) if "groups" in encoded else None
     except (KeyError, TypeError, ValueError, RuntimeError):
         raise ValueError("its outputs and targets cannot be read") from None
-    # Convert probabilities to logits: by the logarithm if they come from a softmax over classes,
-    # and by the logit function if each comes from its own sigmoid.
+    # The logarithm inverts a softmax over classes, and the logit function inverts a sigmoid.
     if not are_logits:
         if not task.gives_probabilities or not ((outputs >= 0) & (outputs <= 1)).all():
             raise ValueError(
@@ -294,7 +285,6 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:
         y = task.targets(y.squeeze(1))
-        # The number of outputs that these targets need.
         needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
         # More outputs than needed are allowed only for classes, because these records may lack the
         # highest classes.

@@ -17,8 +17,8 @@ MAX_NAME_LENGTH = 60  # the same limit as for the metrics during the run
 
 
 class LateReports:
-    """Sends the first value of each metric. So a later evaluation, of other weights or on test
-    records, does not replace that of the final model."""
+    """Sends only the first value of each metric, so that a later evaluation, such as one of other
+    weights, does not replace that of the final model."""
 
     def __init__(self, target: Target, run: Callable[[], str]) -> None:
         """`run` returns the id of the script's run."""

@@ -18,13 +18,14 @@ TOTAL = ""  # the name under which the whole loss is summed
 
 
 class Losses:
-    """Sums of losses, and their number."""
+    """Sums the losses over two periods: the turn, which `take` ends, and the step, which
+    `take_step` ends. A step has several losses if it accumulates gradients."""
 
     def __init__(self) -> None:
         self._sums: dict[str, Any] = {}  # by the loss's name, or TOTAL
         self._count = 0
         self._first: Any = None
-        self._step_sum: Any = 0.0  # since `take_step`
+        self._step_sum: Any = 0.0
         self._step_count = 0
 
     def add(self, loss: Any) -> None:
@@ -43,9 +44,7 @@ class Losses:
         self._count += 1
 
     def take_step(self) -> Any:
-        """Return the mean loss since the last call, or None if there was no loss. The result may be
-        a tensor that is still on its device.
-        """
+        """Return the step's mean loss, or None without a loss. It may still be on its device."""
         total = self._step_sum
         count = self._step_count
         self._step_sum = 0.0
@@ -55,17 +54,15 @@ class Losses:
         return total if count == 1 else total / count
 
     def is_finite(self) -> bool:
-        """Check the losses since `take`. Waits for the device."""
+        """Check the turn's losses. Waits for the device."""
         return math.isfinite(float(self._sums.get(TOTAL, 0.0)))
 
     def first(self) -> float | None:
-        """Return the first loss since `take`, or None if there was no loss."""
+        """Return the turn's first loss, if it has one."""
         return float(self._first) if self._count and self._first is not None else None
 
     def take(self) -> tuple[float | None, dict[str, float]]:
-        """Return the mean total loss (None if there was no loss) and the mean of each named loss.
-        Then start new sums.
-        """
+        """Return the turn's mean loss, or None without a loss, and the mean of each named loss."""
         means = {name: float(total) / self._count for name, total in self._sums.items()}
         self._sums = {}
         self._count = 0

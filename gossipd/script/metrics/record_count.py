@@ -1,19 +1,20 @@
 """Estimates the number of records behind a script's accuracy, if `evaluate` returns only numbers.
 
-Other peers get an accuracy only if its records reach the threshold for small cells. So the estimate
-should be too low rather than too high. Counting the rows of input that pass through the model
-during `evaluate` is not enough: a script may pass each record several times, or also pass its
+Other peers get an accuracy only if its records reach the threshold for small cells. The estimate
+should therefore be too low rather than too high. Counting the rows of input that pass through the
+model during `evaluate` is not enough: a script may pass each record several times, or also pass its
 training records.
+
+So the estimate is the denominator of the accuracy in lowest terms: 0.75 may be 3 of 4 however many
+rows have passed, while 0.754 needs 500 records.
 
 Rules kept here:
 - the accuracy must equal an integer divided by the number of rows that have passed. A mean over
   pixels or over unequal batches does not, and then the number of records is unknown;
-- the estimate is the denominator of the accuracy in lowest terms. 0.75 may be 3 of 4 however many
-  rows have passed, while 0.754 needs 500 records;
 - the highest estimate so far is kept as long as the number of rows stays the same, because an
   accuracy of 450/500 alone would prove only 10 records;
-- a batch of sequences may have its records on the first or on the second axis, so the shorter axis
-  counts.
+- the estimate is at most the sum of the batch sizes. A batch of sequences may have its records on
+  the first or on the second axis, so the shorter axis is taken as its size.
 
 The estimate can be too high in two cases. Copies of a record that get their own predictions, as in
 augmentation, look like separate records. And a rounded accuracy, or a mean over labels, may by
@@ -46,8 +47,7 @@ class RecordCounter:
         """`models` are torch modules."""
         self._models = models
         self._rows = 0  # the rows that passed through the model in the last evaluation
-        # The number of records in these rows, counting sequences by the shorter axis.
-        self._records = 0
+        self._records = 0  # the sum of their batch sizes
         self._max_denominator = 0  # the highest estimate with this number of rows
 
     @contextlib.contextmanager
@@ -88,8 +88,6 @@ def _is_fraction(value: float, denominator: int) -> bool:
 
 
 class _BatchCounter:
-    """Adds up the results of `_batch_size` over a model's batches."""
-
     def __init__(self) -> None:
         self.rows = 0
         self.records = 0
@@ -101,8 +99,8 @@ class _BatchCounter:
 
 
 def _batch_size(inputs: Iterable[Any]) -> tuple[int, int]:
-    """Return the number of rows in the first tensor among a model's inputs, and a lower bound on
-    its number of records. A one-dimensional tensor counts as one record.
+    """Return the length of the first axis and the batch size of the first tensor among a model's
+    inputs. A one-dimensional tensor counts as one record.
     """
     for value in inputs:
         if isinstance(value, Mapping):
