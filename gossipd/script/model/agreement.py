@@ -32,8 +32,7 @@ MAX_STRING_LENGTH = 80
 def properties_of(
     model: Any, agree: Mapping[str, Any] | None, ranks: Ranks, excluded: Container[int] = ()
 ) -> dict[str, list[str]]:
-    """Return the values in `agree` as properties, and add the property with the sample of the
-    frozen weights.
+    """Return the properties for the values in `agree` and for the sample of the frozen weights.
 
     `excluded` has the `id()` of each frozen weight that may differ between peers. Raises TypeError
     if a value in `agree` cannot be compared.
@@ -68,7 +67,6 @@ def _replaced_by_peft(model: Any) -> set[int]:
     (`modules_to_save`) and keeps the original, whose weights are often random. A weight that is
     tied to another layer is still in use."""
     modules = [module for root in modules_of(model) for module in root.modules()]
-    # By id: all layers inside the original heads that PEFT has replaced by a copy.
     originals = {
         id(layer): layer
         for module in modules
@@ -90,11 +88,8 @@ def _replaced_by_peft(model: Any) -> set[int]:
 def _frozen_weights(
     model: Any, ranks: Ranks, excluded: Container[int] = ()
 ) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield the name and the values of each frozen weight, except those with ids in `excluded`.
-
-    Both are in a form that peers can compare. A name has no parts that wrappers such as
-    DistributedDataParallel add, and a weight that is sharded over processes is gathered.
-    """
+    """Yield each frozen weight in a form that peers can compare: named without wrappers, and
+    gathered if it is sharded."""
     for module in modules_of(model):
         for name, weight in module.named_parameters():
             if not weight.requires_grad and id(weight) not in excluded:
@@ -106,13 +101,11 @@ def _sample_hash(weight: torch.Tensor) -> str:
     """Hash a sample of the values as bfloat16, so that peers may load them in either precision."""
     import torch
 
-    # Of a sparse tensor, only the stored values are sampled.
-    if weight.layout != torch.strided:
+    if weight.layout != torch.strided:  # sparse
         weight = weight.to_sparse(layout=torch.sparse_coo).coalesce().values()
     if str(weight.dtype).endswith("_x2"):  # two values in a byte, which torch cannot convert
         weight = weight.view(torch.uint8)
     flat = weight.flatten()
-    # The sample is evenly spaced over the tensor.
     stride = max(1, len(flat) // COMPARED_VALUES)
     # Copy into a new tensor, because the view as bytes needs contiguous memory. If the values are
     # bfloat16 already, `to` would make no copy, and would return the strided slice.
@@ -125,8 +118,7 @@ def _sample_hash(weight: torch.Tensor) -> str:
 def _to_strings(name: str, value: Any) -> list[str]:
     """Convert the value of `agree[name]` to a property's list of strings. Raises TypeError.
 
-    A single value gives one string, and a collection gives one for each item. Dictionaries and sets
-    are sorted, so that their order does not matter.
+    Dictionaries and sets are sorted, so that their order does not matter.
     """
     if isinstance(value, str | int | float) or value is None:
         return [str(value)]

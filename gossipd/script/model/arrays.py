@@ -19,9 +19,7 @@ Vector = np.ndarray[Any, np.dtype[np.float32]]
 
 
 class Arrays:
-    """A dictionary of arrays. It implements `gossipd.script.model.tensors.Weights`, which documents
-    the methods.
-    """
+    """Implements `gossipd.script.model.tensors.Weights`, which documents the methods."""
 
     def __init__(self, arrays: MutableMapping[str, Any]) -> None:
         for name, value in arrays.items():
@@ -45,7 +43,7 @@ class Arrays:
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
         is_changed = False
         for name, part in self._parts(out):
-            before = part if is_changed else part.copy()
+            before = part if is_changed else part.copy()  # after one change, no copy is needed
             part[...] = np.asarray(self._arrays[name])
             is_changed = is_changed or not np.array_equal(part, before)
         return is_changed
@@ -92,7 +90,7 @@ class Arrays:
             offset += size
 
     def _put(self, name: str, value: Vector) -> None:
-        """Replace an array by one of the same framework and type."""
+        """Overwrite a numpy array. Replace any other by one of the same framework and dtype."""
         old = self._arrays[name]
         if isinstance(old, np.ndarray):
             old[...] = value

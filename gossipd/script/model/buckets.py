@@ -27,8 +27,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 PIECE_VALUES = 1 << 16  # four pieces of float32 fit into a cache of 1 MB
-# The maximum number of values in a bucket. A bucket of 128 MB takes far longer to compute than its
-# kernels take to start.
+# The most values in a bucket. At 128 MB, the time to start its kernels is already negligible.
 MAX_VALUES = 1 << 25
 
 
@@ -36,7 +35,8 @@ class Bucket:
     """The layout of some tensors of one device in a flat tensor. It keeps no values.
 
     For example, tensors of the shapes [2, 3] and [4] give a flat tensor of 10 values, with the
-    offsets 0 and 6. The methods' `parts` have these shapes too, as the tensors' gradients do.
+    offsets 0 and 6. The methods take `parts`: one tensor for each of these shapes, such as the
+    tensors themselves or their gradients.
     """
 
     def __init__(self, tensors: Sequence[Tensor]) -> None:
@@ -95,8 +95,6 @@ class Bucket:
         first = parts[0]
         if type(first) is not torch.Tensor or first.device != self.device:
             return None
-        # Each part must be a plain tensor in the first part's storage, at its offset in the layout,
-        # and with the layout's shape and strides.
         offset = first.storage_offset()
         for part, (shape, strides, at) in zip(parts, self._places, strict=True):
             if type(part) is not torch.Tensor or part.storage_offset() != offset + at:
@@ -108,7 +106,6 @@ class Bucket:
         return first.as_strided((self.size,), (1,))
 
     def _views_for(self, flat: Tensor, parts: Sequence[Tensor | None]) -> list[Tensor]:
-        """Return the views of `flat` for those parts that are not None."""
         pairs = zip(self.views(flat), parts, strict=True)
         return [view for view, part in pairs if part is not None]
 
@@ -129,8 +126,8 @@ def batches(
 ) -> Iterator[tuple[list[Tensor], list[T]]]:
     """Yield batches of tensors of the same device and dtype, which can share a bucket.
 
-    Each pair is a tensor and a companion: any value that the caller wants back with the tensor. A
-    batch has at most `max_values` values on a device, and `max_on_host` on the CPU; 0 gives each
+    Each tensor comes with a *companion*: any value that the caller wants back with it. A batch has
+    at most `max_values` values on a device, and `max_on_host` on the CPU. A limit of 0 gives each
     tensor its own batch. `pairs` is read lazily, so it may compute its tensors.
     """
     # By device and dtype: the batch that is being filled, and its number of values.
@@ -138,7 +135,6 @@ def batches(
     sizes = Counter[Any]()
     for tensor, companion in pairs:
         limit = max_on_host if tensor.is_cpu else max_values
-        # A tensor subclass that wraps other tensors always stays alone.
         if not limit or is_wrapper(tensor):
             yield [tensor], [companion]
             continue
@@ -156,9 +152,7 @@ def batches(
 def on_host(
     pairs: Iterable[tuple[Tensor, T]], max_values: float = MAX_VALUES
 ) -> Iterator[tuple[Tensor, T]]:
-    """Yield each tensor's values on the CPU with the tensor's companion (see `batches`), in any
-    order. The caller must not change the values.
-    """
+    """Yield each tensor's values on the CPU, read-only, with its companion, in any order."""
     for tensors, companions in batches(pairs, max_values):
         if tensors[0].is_cpu:  # on the CPU, each batch has one tensor
             yield tensors[0], companions[0]
@@ -245,10 +239,9 @@ def _copy_all(targets: list[Tensor], sources: list[Tensor]) -> None:
 
 
 def _dense_strides(tensor: Tensor) -> tuple[int, ...]:
-    """Return the tensor's strides without gaps: on the CPU row-major, as in the segments."""
-    # Order the axes from the innermost to the outermost. Each stride is then the product of the
-    # sizes of all axes further inside.
-    axes = list(reversed(range(tensor.dim())))
+    """Return the strides that a copy without gaps has. On a device, it keeps the tensor's order of
+    axes in memory. On the CPU, it is row-major, as the segments are."""
+    axes = list(reversed(range(tensor.dim())))  # from the innermost to the outermost
     if not tensor.is_cpu and not tensor.is_contiguous():
         axes.sort(key=lambda axis: tensor.stride(axis))
     strides = [0] * len(axes)

@@ -25,17 +25,17 @@ from gossipd.script.subclasses import comparable
 if TYPE_CHECKING:
     import torch
 
-# The names of the properties in which the hashes are sent.
+# The names of the properties with the hashes of all values, and with those of a sample.
 HASHES_PROPERTY = "frozen values"
 SAMPLES_PROPERTY = "frozen weights"  # what earlier releases compare
 # The number of values that are read at a time.
 CHUNK = 1 << 18
 # The number of hexadecimal digits that are kept of a hash.
 DIGITS = 16
-# Relative to a tensor's norm: ten times the last bit of float32.
+# As a fraction of a tensor's norm: about ten times the precision of float32.
 MAX_ROUNDING_ERROR = 1e-6
 MAX_NAME_LENGTH = 80
-PRECISE_DTYPES = ("float32", "float64")  # only these can tell rounding errors from other weights
+PRECISE_DTYPES = ("float32", "float64")
 # Keras keeps dropout's random state as a frozen parameter.
 SEED_DTYPES = ("int32", "int64", "uint32")
 
@@ -51,8 +51,9 @@ class TensorHash:
     - `norm`: its Euclidean norm;
     - `projection`: its dot product with a fixed vector of random signs.
 
-    `norm` and `projection` serve only to estimate how far two different tensors are apart. They are
-    0 unless the dtype is in PRECISE_DTYPES.
+    Hashes cannot tell a rounding error from other weights. `norm` and `projection` can, because
+    they change little if the values change little. They are 0 unless the dtype is in
+    PRECISE_DTYPES.
     """
 
     name: str
@@ -92,8 +93,7 @@ def hash_tensor(name: str, tensor: torch.Tensor) -> str:
 
     precision = str(tensor.dtype).removeprefix("torch.")
     flat = _flat_values(comparable(tensor))
-    # Floats of other formats are also hashed as bfloat16. For bfloat16 itself, and for dtypes such
-    # as integers, the exact hash serves as both hashes.
+    # For bfloat16 itself and for integers, the exact hash also serves as `bf16`.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1
     )
@@ -145,8 +145,8 @@ def _signs() -> torch.Tensor:
 
 
 def digest(texts: Sequence[str]) -> str:
-    """Reduce a model's tensor hashes to 'dtypes:exact:bf16', 50 characters, for `agree`. Returns ''
-    if there are none. Raises ValueError."""
+    """Reduce a model's tensor hashes to three hashes, 'dtypes:exact:bf16', each over that field of
+    all tensors. The result has 50 characters, or is '' without tensors. Raises ValueError."""
     tensors = [TensorHash.parse(text) for text in texts]
     rows = [(tensor.precision, tensor.exact, tensor.bf16) for tensor in tensors]
     columns = [" ".join(column) for column in zip(*rows, strict=True)]
@@ -162,7 +162,6 @@ def agree(first: str, second: str) -> bool:
     first_dtypes, *first_hashes = first.split(":")
     second_dtypes, *second_hashes = second.split(":")
     dtypes_differ = first_dtypes != second_dtypes
-    # The hashes are [exact, bf16]. With equal dtypes, the exact hashes would have had to be equal.
     bf16_hashes_match = first_hashes[1:] == second_hashes[1:]
     return dtypes_differ and bf16_hashes_match
 

@@ -1,9 +1,9 @@
 """Warns of a script that prunes, clamps or restores weights after they were exchanged.
 
 Unless a script calls `peer.step`, the weights are exchanged within `optimizer.step`. Changes that
-the script makes after that call are missing in the joint model. gossipd can only warn: nothing
-tells it when such code has run, and an exchange at the next step would come after that step's
-forward pass.
+the script makes after that call are missing in the joint model. gossipd can only warn, because it
+cannot tell when such code has run. Nor can it delay the exchange until the next `optimizer.step`,
+because the next forward pass needs the mixed weights.
 
 Rules kept here:
 - weights are compared by their norms, so no copy is kept. That reads the model twice, so it is done
@@ -56,9 +56,7 @@ class LateEdits:
             self._norms = self._measure()
 
     def forget(self) -> None:
-        """Drop the measurements, for example because the script has called `peer.step` after
-        all.
-        """
+        """Drop the measurements, as when the script has called `peer.step` after all."""
         self._norms = {}
         self._suspects = []
 
@@ -85,9 +83,7 @@ class LateEdits:
             say(EDITED.format(repeated[0]))
 
     def _measure(self) -> dict[str, float]:
-        """Return the L1 norm of each exchanged weight that an optimizer trains, by name. Of a
-        sharded weight, only this process's shard is measured.
-        """
+        """Return the L1 norm of this process's shard of each trained weight, by name."""
         optimized_ids = weights_in(self._optimizers.all)
         pairs = zip(self._trained.weights.parameters, self._trained.exchanged(), strict=False)
         parts = {

@@ -1,8 +1,8 @@
 """Finds the names that a model's tensors have without wrappers such as DistributedDataParallel.
 
 For example, "module.fc.weight" becomes "fc.weight". So peers can average a model although they wrap
-it in different ways. Wrappers around the model or its layers are known by their types, because a
-model may have a layer with the name `module` itself.
+it in different ways. Wrappers around the model or its layers are recognized by their types, because
+a model may have a layer of its own with the name `module`.
 """
 
 from __future__ import annotations
@@ -60,7 +60,6 @@ def unwrapped_name(model: torch.nn.Module, name: str) -> str:
 
 
 def _inner_attribute(module: object) -> str | None:
-    """The attribute in which a wrapper has the module, None for other modules."""
     for base_class in type(module).__mro__:
         if (
             base_class.__name__ in INNER_ATTRIBUTES
@@ -71,8 +70,9 @@ def _inner_attribute(module: object) -> str | None:
 
 
 def compared_name(name: str) -> str:
-    """Remove the wrappers' attribute names as text, wherever they occur. Peers compare these names,
-    and files of earlier releases have them. Two tensors may get the same name."""
+    """Remove texts such as "module." wherever they occur, even if they name no wrapper. So two
+    tensors may get the same name. Peers compare these names, and files of earlier releases have
+    them."""
     for wrapper in WRAPPERS:
         name = name.replace(wrapper, "")
     return name

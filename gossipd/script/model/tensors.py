@@ -10,8 +10,7 @@ Rules kept here:
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
   and assignments put new tensors into a model;
 - tensors are copied in flat buckets of at most a quarter of the model, so that the device needs no
-  memory for a second model;
-- after an overlap, only the change that the mixing made is added to the weights.
+  memory for a second model.
 """
 
 from __future__ import annotations
@@ -61,7 +60,6 @@ class Weights(Protocol):
     parameters: Shapes
     buffers: Shapes
     state_extras: StateExtras
-    """What an exported model needs besides the exchanged tensors."""
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
         """Copy the weights to `out`. Returns whether that changed it."""
@@ -74,9 +72,8 @@ class Weights(Protocol):
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
-        """Add the mixing's change, `source` − `sent`, to the tensors with values in `ranges`.
-        `source` is the mixed model, and `sent` is the model before the mixing. This may overwrite
-        `sent`.
+        """After an overlap, add the mixing's change, `source` − `sent`, to the tensors with values
+        in `ranges`. This may overwrite `sent`.
         """
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
@@ -90,7 +87,7 @@ class Weights(Protocol):
 
 
 class Tensors:
-    """Implements `Weights` for the trainable tensors of a torch module, or of a dictionary.
+    """Implements `Weights`, which documents the methods, for a module or a dictionary of tensors.
 
     With several processes, `ranks.whole` gathers a tensor from its shards, and `own_shards`
     broadcasts a part of the vector. Both are collective operations. So a process without the
@@ -142,11 +139,9 @@ class Tensors:
             )
         self.parameters = [(name, tuple(tensor.shape)) for name, tensor in self._parameters.items()]
         self.buffers = [(name, tuple(tensor.shape)) for name, tensor in self._buffers.items()]
-        # The most values that are copied as one flat tensor.
         self._bucket_values = min(MAX_VALUES, dimension(self.parameters)) // 4
 
     def write(self, out: memoryview | None, *, buffers: bool) -> bool:
-        """Copy the weights to `out`. Returns whether that changed it."""
         if buffers:
             self._look_for_more_buffers()
         is_changed = False
@@ -158,23 +153,20 @@ class Tensors:
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        """Copy `source` to the weights: to all, or to the tensors with values in `ranges`."""
         self._assign(self._parts(source, buffers, ranges), rounds_alike=True)
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
-        """Add `source` − `sent` to the tensors with values in `ranges`. This overwrites `sent`."""
         import torch
 
         new_parts = list(self._parts(source, buffers, ranges))
         changes = list(self._parts(sent, buffers, ranges))
         parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
-        # Overwrite `sent`, of which `changes` has views, with the mixing's change: mixed − sent.
+        # `changes` has views of `sent`, which now becomes the mixing's change.
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
-        # Add the change to the parameters, one bucket at a time.
         for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
@@ -185,11 +177,9 @@ class Tensors:
         """Add the mixing's change to the buffers, so that they keep what they have gathered since
         they were sent, such as BatchNorm's statistics.
 
-        A buffer whose mixed values are all non-negative may be a variance. Where the addition would
-        not leave such a buffer's value positive, the mixed value is used instead.
+        A buffer whose mixed values are all non-negative may be a variance, which must stay
+        positive. So where its sum is not positive, it gets the mixed value.
         """
-        # Every process helps to gather each buffer. Only the process with the vector goes on to
-        # compute the new values, and `_assign` then broadcasts them.
         wholes = (
             (self._ranks.whole(tensor), new, change)
             for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
@@ -207,7 +197,6 @@ class Tensors:
         self._assign(changes, rounds_alike=False)
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
-        """Check that this process's shards of these tensors have no NaN or infinity."""
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
@@ -219,7 +208,6 @@ class Tensors:
         )
 
     def distance(self, source: memoryview | None) -> float:
-        """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
         return math.hypot(
             *(distance(values, part) for values, part in self._on_host(source, False))
         )
@@ -251,9 +239,7 @@ class Tensors:
     def _own_batches(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]]
     ) -> Iterator[tuple[list[torch.Tensor], list[torch.Tensor]]]:
-        """Take pairs of a tensor and its part of the vector. Yield them in batches that fit into
-        one bucket, each as two lists: this process's shards of the tensors, and of the parts.
-        """
+        """Yield batches as two lists: this process's shards of the tensors, and of their parts."""
         import torch
 
         own = own_shards(pairs, self._ranks, torch.float32, self._bucket_values)
@@ -262,9 +248,7 @@ class Tensors:
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
     ) -> None:
-        """Copy each part of the vector into its tensor. With `rounds_alike`, all peers round to 16
-        bits in the same direction (see `_for_rounding`).
-        """
+        """Copy each part of the vector into its tensor. `rounds_alike` applies `_for_rounding`."""
         import torch
 
         for targets, parts in self._own_batches(pairs):
@@ -399,9 +383,8 @@ def is_distributed(tensor: torch.Tensor, ranks: Ranks) -> bool:
 def own_shards(
     pairs: Iterable[Part], ranks: Ranks, dtype: Any, max_values: float = MAX_VALUES
 ) -> Iterator[tuple[torch.Tensor, torch.Tensor]]:
-    """Broadcast the first process's values of each tensor, in buckets unless it is sharded. Yield
-    each tensor with this process's shard of them, in any order and on any device. All processes
-    call this."""
+    """Yield each tensor with this process's shard of its part of the vector, in any order and on
+    any device. All processes call this, because the first process has to broadcast the parts."""
     for tensors, parts in batches(pairs, max_values, max_on_host=max_values):
         if not any(is_distributed(tensor, ranks) for tensor in tensors):
             yield from zip(tensors, cast("list[torch.Tensor]", parts), strict=True)
@@ -420,16 +403,16 @@ def local_shard(tensor: torch.Tensor) -> torch.Tensor:
 
 
 def _for_rounding(value: torch.Tensor, target: torch.Tensor) -> torch.Tensor:
-    """Round away the last NOISY_BITS bits of float32 values before a copy to a 16-bit `target`. A
-    mean of 16-bit numbers often lies halfway between two 16-bit numbers, and all peers must round
-    it in the same direction.
+    """Round away the last NOISY_BITS bits of float32 values before a copy to a 16-bit `target`.
+
+    A mean of 16-bit numbers often lies halfway between two 16-bit numbers. Its noisy bits would
+    then decide the direction of the rounding, and peers would get different weights.
     """
     import torch
 
     if target.dtype.itemsize >= 4:
         return value
-    # Round the bit pattern to the nearest multiple of `unit`: add half of it, then clear the low
-    # bits.
+    # Round the bit pattern to the nearest multiple of `unit`.
     unit = 1 << NOISY_BITS
     return (value.view(torch.int32) + unit // 2).bitwise_and_(-unit).view(torch.float32)
 
@@ -460,9 +443,6 @@ def overlaps(start: int, stop: int, ranges: Ranges | None) -> bool:
 
 
 def _refuse_without_values(model: torch.nn.Module) -> None:
-    """Raise Refused if a tensor has no values: its layer is lazy and has seen no batch yet, or it
-    is on the device `meta`.
-    """
     from torch.nn.parameter import is_lazy
 
     for name, tensor in [*model.named_parameters(), *model.named_buffers()]:
@@ -482,7 +462,6 @@ def _trained_parameters(model: torch.nn.Module) -> Iterator[tuple[str, torch.Ten
 def _shared_frozen_parameters(
     model: torch.nn.Module, shared: Container[int]
 ) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield the frozen floating-point parameters whose ids are in `shared`."""
     for name, weight in model.named_parameters():
         if not weight.requires_grad and id(weight) in shared and weight.is_floating_point():
             yield name, weight
@@ -514,7 +493,6 @@ def is_ordinary(tensor: torch.Tensor) -> bool:
 
 
 def _state_extras(model: torch.nn.Module, exchanged: Mapping[str, torch.Tensor]) -> StateExtras:
-    """Collect what the model's state_dict has besides the `exchanged` tensors (`StateExtras`)."""
     first_names = {id(tensor): name for name, tensor in exchanged.items()}
     buffers = {
         id(buffer)

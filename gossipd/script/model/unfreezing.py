@@ -47,21 +47,20 @@ class TrainedModel:
         records.
         """
         self._originals: dict[str, torch.Tensor] = {}
-        # Whether `before_step` has been called. It never is if the script has no optimizer of
-        # torch, and then no originals are kept.
+        # False until `before_step` is called, which needs `keep_originals` and a torch optimizer.
         self._has_seen_optimizer = False
-        # The parameters that are exchanged, by name.
+        # The parameters that are exchanged already, by name.
         self._known = {
             name: weight for name, weight in self.parameters().items() if weight.requires_grad
         }
 
     def keep_originals(self) -> None:
-        """From now on, copy each new layer before an optimizer changes it."""
+        """From now on, let every torch optimizer call `before_step`."""
         if self.parameters():
-            listen_to_steps(self)  # every torch optimizer now calls `before_step`
+            listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Copy each newly unfrozen layer, before an optimizer of this process changes it."""
+        """Keep the originals of each newly unfrozen layer."""
         self._has_seen_optimizer = True
         _, new = self._known_and_new()
         for name, weight in new.items():
@@ -90,7 +89,8 @@ class TrainedModel:
         return known, new
 
     def has_grown(self) -> bool:
-        """Check whether the script trains more layers than before. If so, rebuild `weights`."""
+        """Check whether the script trains more layers than before. If so, reset them to their
+        originals, if any were kept, and rebuild `weights`."""
         known, new = self._known_and_new()
         if new:
             self.declared.check([*self.exchanged(), *new.values()])
@@ -98,8 +98,7 @@ class TrainedModel:
         if not new:
             return False
         self.has_grown_before = True
-        # Reset the new layers. A layer without an original has had no step, provided that the steps
-        # are seen at all. A layer whose shape has changed cannot be reset.
+        # If `before_step` sees the steps, a layer without an original has had no step.
         self.are_new_layers_untrained = self._has_seen_optimizer
         for name in new.keys() & self._originals.keys():
             original = self._originals.pop(name)
@@ -120,9 +119,8 @@ class TrainedModel:
         return True
 
     def parameters(self) -> dict[str, torch.Tensor]:
-        """Return all parameters that the model has now, also the frozen ones. The result is empty
-        if the model is a plain dictionary of tensors or arrays.
-        """
+        """Return all current parameters, also frozen ones; none for a dictionary of tensors or
+        arrays."""
         if not (modules := modules_of(self._model)):
             return {}
         return {

@@ -63,7 +63,7 @@ class UnsharedWatcher:
     def __init__(self, trained: TrainedModel, optimizers: Optimizers | None) -> None:
         self._trained = trained
         self._finished_rounds = 0
-        # The threads in which the script trains. Optimizers of other threads are ignored.
+        # The threads in which the script trains.
         self._threads = {threading.current_thread()}
         self._checked: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers that have stepped
         # The ids of the model's parameters that the optimizers had at the start. If the script
@@ -85,7 +85,7 @@ class UnsharedWatcher:
             self._check_optimizer(optimizer)
 
     def after_turn(self) -> None:
-        """Check for changed tensors now and then. The script has just finished a round."""
+        """Check the small tensors, if that is due after this round."""
         self._threads.add(threading.current_thread())
         self._finished_rounds += 1
         if self._finished_rounds.bit_count() == 1:  # a power of two
@@ -100,12 +100,10 @@ class UnsharedWatcher:
         self._check(hashes_all=True)
 
     def _check(self, *, hashes_all: bool) -> None:
-        """Warn about optimizers that train other tensors, and about tensors that have changed."""
         for optimizer in list(self._checked):  # the script may have added parameter groups
             self._check_optimizer(optimizer)
         changed = self._changed_tensors(hashes_all=hashes_all)
         self._reported_names |= changed.keys()
-        # Frozen parameters and other tensors need different advice.
         weights = {
             id(weight)
             for weight in self._trained.parameters().values()
@@ -122,7 +120,6 @@ class UnsharedWatcher:
         trained = self._trained
         known = [*trained.tensors(), *trained.exchanged(), *trained.declared.personal().values()]
         addresses = set(map(_address, known))
-        # The trained tensors that share no memory with a known tensor.
         outside = [
             weight
             for group in optimizer.param_groups
@@ -151,12 +148,11 @@ class UnsharedWatcher:
             dtype_and_shape = (tensor.dtype, tensor.shape)
             before = self._hashes.get((name, number))
             is_known = before is not None and before[0] == dtype_and_shape
-            # Skip two kinds of tensors until the end: large tensors, which are slow to hash, and
-            # layers that were unfrozen in this round, which are exchanged from the next round on.
+            # A watched tensor that requires gradients was unfrozen in this round. Its change needs
+            # no warning, because it is exchanged from the next round on.
             is_large = tensor.numel() > CHUNK
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
-            # Of a sharded tensor, only this process's shard is hashed.
             exact_hash = TensorHash.parse(hash_tensor(name, local_shard(tensor))).exact
             current = dtype_and_shape, exact_hash
             self._hashes[name, number] = current

@@ -65,9 +65,8 @@ def modules_of(model: Any) -> list[Any]:
 
 
 def _is_average(model: Any) -> bool:
-    """Check whether the model is a moving average (EMA or SWA) of another model. No optimizer
-    trains such a model.
-    """
+    """Whether the model is another model's moving average (EMA or SWA), which no optimizer
+    trains."""
     from torch.optim.swa_utils import AveragedModel
 
     return isinstance(model, AveragedModel)
@@ -86,7 +85,7 @@ def _as_one_module(models: Any) -> Any:
 
 
 def _describe_types(model: Any) -> str:
-    """Describe the types of what was passed instead of a model, for an error message."""
+    """Return a text such as "list of int and str"."""
     is_container = isinstance(model, Mapping | list | tuple)
     values = model.values() if isinstance(model, Mapping) else model
     inside = sorted({type(value).__name__ for value in values}) if is_container else []
