@@ -1,8 +1,8 @@
 """Ends a script's turns after a fixed time (`training.round_s`), and scales their learning rate.
 
-Fast peers then take more steps than slow peers. So the learner scales each turn's change of the
-weights to a common number of steps (`learner.job.pace`). It also gives each turn a factor for the
-learning rate, which `RateScaler` or `StepScaler` applies.
+Fast peers then take more steps than slow peers. So the learner scales each turn's update to the
+effective steps (`learner.job.pace`). It also gives each turn a factor for the learning rate, which
+`RateScaler` or `StepScaler` applies.
 
 Rules kept here:
 - a turn has at least one step. It gets a further step if that step is expected to end in time;
@@ -45,9 +45,7 @@ class Deadline:
         self._is_over = False
 
     def is_over(self, steps: int) -> bool:
-        """Check whether the turn ends now that it has `steps` steps. All processes must call
-        this.
-        """
+        """Check whether the turn ends after `steps` steps. All processes must call this."""
         if not self._is_over and steps >= self._next_check:
             further: int = self._ranks.share(self._further_steps(steps))
             self._next_check = steps + further
@@ -62,7 +60,7 @@ class Deadline:
     def _further_steps(self, steps: int) -> int:
         """Return how many steps to take before the clock is read again, 0 to end the turn."""
         elapsed_s = monotonic() - self._began
-        # End the turn if one more step of average length would pass the deadline.
+        # Would one more step of average length pass the deadline?
         if elapsed_s * (steps + 1) > self._seconds * steps:
             return 0
         if self._ranks.count == 1 or not elapsed_s:
@@ -108,7 +106,6 @@ class RateScaler:
         return 1.0 if is_replaced else factor
 
     def _scale(self, optimizer: Any, *_: Any) -> None:
-        """The hook before an optimizer's step: multiply its learning rates."""
         self._restore()  # the last step may have raised an error
         if self._factor == 1:
             return
@@ -117,7 +114,6 @@ class RateScaler:
             group["lr"] = group["lr"] * self._factor
 
     def _restore(self, *_: Any) -> None:
-        """The hook after an optimizer's step: put the script's own learning rates back."""
         while self._original_rates:
             group, rate = self._original_rates.pop()
             group["lr"] = rate
@@ -135,7 +131,7 @@ class StepScaler:
         self._before: list[Any] = []  # the weights before the current step; empty if not scaling
 
     def begin_turn(self, factor: float) -> None:
-        """Use this factor from now on, unless the model is large or has fewer than 32 bits."""
+        """Use this factor from now on, unless the model is large or a weight has under 32 bits."""
         self.end_turn()
         values = self._values()
         if factor == 1 or not values or any(value.dtype.itemsize < 4 for value in values):

@@ -59,12 +59,9 @@ class QuasiGlobalMomentum:
         self._momentum = {}
 
     def begin_round(self, mu: float) -> None:
-        """Update m by the module's formula, and give it to the optimizers. Call this after the
-        mixed weights were loaded. `mu` is μ.
-        """
+        """Update m with μ = `mu`, and give it to the optimizers. Load the mixed weights first."""
         import torch
 
-        # The script may have replaced an optimizer since the last round.
         if self._optimizers != self._script_optimizers.all:
             self._hook_optimizers()
         if not self._is_nesterov:
@@ -85,12 +82,16 @@ class QuasiGlobalMomentum:
         return float(self._optimizers[-1].param_groups[0]["momentum"]) if self._is_nesterov else 0.0
 
     def rescale(self, *, carry: float, counts: float) -> None:
-        """Correct the weights at the end of a round that lasted a fixed time. In such a round,
-        peers take different numbers of steps, and each step of this peer counts as `counts` steps.
+        """Prepare the weights and Ση for the learner's scaling of a round by the clock.
 
-        The learner scales the round's whole change of the weights. But the part of that change that
-        m has caused must be equal at all peers. So the weights first move by −carry·Ση·m. The
-        learner computes `carry`.
+        A round's update has two parts. The gradients' part grows with the number of steps. The part
+        from the initial m soon stops growing, because m decays by `beta` in each step. The learner
+        multiplies the whole update by the factor that suits the gradients' part, so m's part would
+        differ between peers.
+
+        So the weights first move by −carry·Ση·m. `learner.script.by_clock` chooses `carry` such
+        that m's part, once scaled, is as large as after the effective steps. Ση is multiplied by
+        `counts`, which is the effective steps divided by this peer's steps.
         """
         for optimizer, sums in zip(self._optimizers, self._rate_sums, strict=True):
             for group, rate_sum in zip(optimizer.param_groups, sums, strict=False):
@@ -98,7 +99,6 @@ class QuasiGlobalMomentum:
                     if carry and weight in self._momentum:
                         momentum = self._momentum[weight].to(weight.device)
                         add_to(local_shard(weight), momentum, alpha=-carry * float(rate_sum))
-            # The learner scales the change by `counts`, so Ση is scaled too.
             sums[:] = [rate_sum * counts for rate_sum in sums]
 
     def _replace_momentum(
@@ -108,12 +108,10 @@ class QuasiGlobalMomentum:
         rate_sum: float,
         mu: float,
     ) -> None:
-        """Apply the module's formula to one weight, and write m into the optimizer's `state` for
-        that weight. `rate_sum` is Ση.
-        """
+        """Update one weight's m, and write it into the optimizer's `state` for that weight."""
         import torch
 
-        # In the formula, `before` is x and `current` is x⁺.
+        # In the module's formula, `before` is x, `current` is x⁺, and `rate_sum` is Ση.
         momentum = self._momentum.get(weight)
         before = self._round_start.get(weight)
         current = plain(local_shard(weight)).to("cpu", copy=True)
@@ -135,7 +133,6 @@ class QuasiGlobalMomentum:
         if optimizer not in self._optimizers:  # the script has replaced it
             return
         index = self._optimizers.index(optimizer)
-        # Once a round, before the first step, make sure that the momentum is on the right device.
         if index in self._not_yet_stepped:
             self._not_yet_stepped.remove(index)
             _move_momentum(optimizer)

@@ -34,8 +34,7 @@ class WeightState:
 
     weight: Tensor
     entries: dict[str, Any]  # the optimizer's own dictionary
-    # The float tensors among the entries, under torch's names for them. If a tensor is sharded,
-    # this is the shard of this process.
+    # This process's shards of the float tensors among the entries, under torch's names for them.
     floats: dict[str, Tensor]
 
 
@@ -85,13 +84,10 @@ def editing(tensor: Tensor) -> Iterator[Tensor]:
 
 
 class ExactCopy:
-    """A bit-exact copy of a tensor on the CPU. If the tensor is sharded, only this process's shard
-    is copied.
-    """
+    """A copy on the CPU of this process's shard of a tensor."""
 
     def __init__(self, parts: list[Tensor]) -> None:
-        # Copies of the plain tensors that hold the values; see `_stored_parts`.
-        self._parts = parts
+        self._parts = parts  # copies of the tensor's `_stored_parts`
 
     @classmethod
     def of(cls, tensor: Tensor) -> ExactCopy:
@@ -100,12 +96,9 @@ class ExactCopy:
 
     @classmethod
     def of_all(cls, tensors: Sequence[Tensor]) -> list[ExactCopy]:
-        """Copy many tensors. They are copied in large buckets, so that the CPU seldom waits for the
-        device.
-        """
+        """Copy many tensors in large buckets, so that the CPU seldom waits for the device."""
         stored = [_stored_parts(tensor) for tensor in tensors]
-        # `on_host` moves many dense tensors to the CPU together. Each part is paired with its id,
-        # by which its copy is found again.
+        # `on_host` changes the order, so each copy is found again by its original's id.
         dense = (
             (part, id(part))
             for parts in stored

@@ -2,7 +2,7 @@
 
 Such an optimizer pulls the model towards its copy, which would undo the averaging with other peers.
 So when the averaging moves a weight, its copy is moved by the same amount. The copy is set equal to
-the weight when the model is replaced, and at the end of the job. Then `optimizer.eval()` or a last
+the weight when the model is replaced, and at the end of the job. So `optimizer.eval()` or a last
 synchronisation still leaves all peers with the same model.
 """
 
