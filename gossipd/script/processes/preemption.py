@@ -27,8 +27,8 @@ POLL_S = 0.2  # short beside the 30 s that Slurm and Kubernetes allow by default
 
 
 def is_preempted(*, waits: bool = False) -> bool:
-    """Check whether the launcher has got a signal. If `waits` is true, first give the launcher time
-    to notice a signal that has reached this script before it.
+    """Check whether the launcher has got a signal. The script may get its signal first, so `waits`
+    gives the launcher time to write the marker.
     """
     marker = os.environ.get(MARKER)
     if not marker:

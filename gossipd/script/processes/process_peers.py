@@ -49,11 +49,11 @@ def is_alone() -> bool:
 
 
 def end_previous(socket_path: object) -> None:
-    """End the training of this thread's peer at this daemon, if the script has left its loop before
-    the end of the run.
+    """End the training of this thread's previous peer at this daemon, which may have left its loop
+    early.
 
-    The old peer must not wait for the end of its run, because its `evaluate` may by now refer to
-    the script's next model.
+    That peer does not wait for the end of its run, because its `evaluate` may by now refer to the
+    script's next model.
     """
     if (previous := _peers.get((threading.get_ident(), str(socket_path)))) is not None:
         previous.end()
@@ -87,7 +87,6 @@ def attached_peers() -> list[AttachedPeer]:
 
 
 def _note_exit(status: object = None, /) -> NoReturn:
-    """Call `sys.exit`, and remember whether the status is an error."""
     global _has_failed
     _has_failed = status not in (None, 0)
     _original_exit(status)  # type: ignore[arg-type]
@@ -97,9 +96,10 @@ def _note_exit(status: object = None, /) -> NoReturn:
 def end_all() -> None:
     """End the training of all peers, unless an error has ended the script."""
     error = getattr(sys, "last_value", None)
+    # MARKER is set by `gossipd run`, which prints its own message.
     if isinstance(error, KeyboardInterrupt) and _peers and MARKER not in os.environ:
-        say(INTERRUPTED)  # `gossipd run` says it itself
-    if _has_failed or error is not None:  # an error ended the script
+        say(INTERRUPTED)
+    if _has_failed or error is not None:
         return
     for peer in attached_peers():
         with contextlib.suppress(Exception, KeyboardInterrupt):  # the process is exiting

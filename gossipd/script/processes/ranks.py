@@ -43,15 +43,14 @@ _groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDicti
 
 
 class Ranks:
-    """The collective operations that gossipd needs. This base class is for a single process."""
+    """The collective operations that gossipd needs. All processes must call each of them. This base
+    class is for a single process."""
 
     is_first = True
     count = 1
 
     def share(self, message: Any) -> Any:
-        """Broadcast the first process's message. All processes must call this and every other
-        method of this class.
-        """
+        """Return the first process's message."""
         return message
 
     def all(self, is_true: bool) -> bool:
@@ -89,7 +88,7 @@ class Ranks:
         return cast("torch.Tensor", complete)
 
     def whole(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return all values as a plain tensor, to be read only."""
+        """Like `gathered`, but a tensor subclass becomes a plain tensor. Do not write to it."""
         return plain(self.gathered(tensor))
 
     def add_up(self, values: torch.Tensor) -> None:
@@ -136,7 +135,6 @@ class DistributedRanks(Ranks):
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
     ) -> None:
-        # The names of the tensors whose name or shape is not as in the first process.
         differing = [
             (own or first)[0]
             for own, first in itertools.zip_longest(shapes, self.share(shapes))
@@ -168,12 +166,11 @@ class DistributedRanks(Ranks):
 
 
 def _mesh_of(tensor: torch.Tensor) -> Any:
-    """Return the device mesh of a DTensor, and None for other tensors."""
     return getattr(tensor, "device_mesh", None) if hasattr(tensor, "to_local") else None
 
 
 def sharded_like(like: Any, whole: torch.Tensor) -> torch.Tensor:
-    """Shard a tensor that is equal in all processes, if `like` is a DTensor."""
+    """If `like` is a DTensor, shard `whole` in the same way. It must be equal in all processes."""
     if (mesh := _mesh_of(like)) is None:
         return whole
     from torch.distributed.tensor import distribute_tensor
