@@ -33,7 +33,7 @@ class Positional:
 
     def set_values(self, chosen: Mapping[str, Value], *, source: str) -> None:
         """Write the `chosen` values into the namespace, and print which of the script's values they
-        replace. `source` names the origin of the chosen values in that message; '' prints nothing.
+        replace. `source` says where they come from, such as "--set"; with '', nothing is printed.
         """
         replaced = {key: value for key, value in self.values.items() if chosen[key] != value}
         for key in self.values:
@@ -46,9 +46,7 @@ class Positional:
 def read_positional(arguments: Sequence[Any]) -> Positional:
     """Read the positional arguments of `gossipd.config`. Raises TypeError.
 
-    They are an optional data directory, and then optionally a namespace with the names of some of
-    its attributes: `config()`, `config("dir")`, `config(args, "lr")` or `config("dir", args,
-    "lr")`.
+    The forms are `config()`, `config("dir")`, `config(args, "lr")` and `config("dir", args, "lr")`.
     """
     rest = list(arguments)
     data_dir = None
@@ -64,7 +62,6 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
         )
     if not keys or not all(isinstance(key, str) for key in keys):
         raise TypeError(f"gossipd.config: name the arguments that all owners share, as in {USAGE}")
-    # No value may be None, because its type decides how `--set` and the leader's value are read.
     known = vars(namespace)
     for key in keys:
         if key not in known:
@@ -75,6 +72,6 @@ def read_positional(arguments: Sequence[Any]) -> Positional:
                 else f"they have: {', '.join(known)}"
             )
             raise TypeError(f"gossipd.config: the script's arguments have no {key!r}; {hint}")
-        if known[key] is None:
+        if known[key] is None:  # the type decides how `--set` and the leader's value are read
             raise TypeError(f"gossipd.config: the argument {key!r} is None; give it a default")
     return Positional(data_dir, namespace, {key: known[key] for key in keys})

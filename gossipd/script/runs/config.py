@@ -43,9 +43,8 @@ if TYPE_CHECKING:
 
 # The environment variable that passes the result of `config` on to child processes.
 INHERITED = "GOSSIPD_CONFIG_OF_PARENT"
-# If no other script trains the last experiment, a follower waits this many seconds for the next
-# experiment. Owners who start their commands together do so in any order, so the leader may be
-# late.
+# If no other script trains the last experiment, a follower waits this long for the next one. The
+# leader may start its command a little later than the other owners.
 NEXT_EXPERIMENT_S = 30.0
 FOR_NEXT_EXPERIMENT = (
     f"no experiment is being trained. Unless the founder begins one within {NEXT_EXPERIMENT_S:g} s,"
@@ -96,7 +95,6 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
     the script does not declare."""
     global _declared
-    # Step 1: collect and check the defaults, from argparse's namespace and from the keywords.
     positional = read_positional([data_dir, *arguments])
     data_dir = positional.data_dir
     if duplicate_keys := positional.values.keys() & defaults.keys():
@@ -108,24 +106,19 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     }
     if reason := why_no_config(declared):
         raise ValueError(f"gossipd.config: {reason}")
-    # Step 2: find the values. If the parent process has made the same call, which `call_key`
-    # identifies, take its result. Otherwise ask the daemon. With torch.distributed, only the first
-    # process asks, and all processes get its result.
     flag_values = _values_from_flags(declared)
     call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
     inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
         current_ranks(), lambda: _find_config(data_dir, declared, flag_values)
     )
-    # Step 3: keep the result for child processes and for `attach`. A repeated call with the same
-    # result leaves `_declared` as it is. The comparison uses JSON, where 1, 1.0 and true differ.
+    # Keep the result for child processes and for `attach`. A repeated call with the same result
+    # must keep `_declared.experiments`. The comparison uses JSON, where 1, 1.0 and true differ.
     os.environ[INHERITED] = json.dumps([os.getpid(), call_key, followed, values])
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
-    # Step 4: combine the values. Flags override the defaults, and the experiment overrides both.
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
     source = "the founder's experiment" if followed else "--set"
-    # `set_values` writes them into argparse's namespace, if the script has passed one.
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
 
@@ -133,8 +126,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
 def declared_config() -> DeclaredConfig:
     """Return what the last call of `config` has declared; no values before the first."""
     global _declared
-    # A child of `multiprocessing` that has not called `config` takes its parent's values. Any other
-    # child is a program of its own, which has not asked for these values.
+    # Only a child of `multiprocessing` inherits without a call. Any other is a program of its own.
     is_worker = multiprocessing.parent_process() is not None
     if is_worker and _declared == DeclaredConfig() and (inherited := _inherited_config()):
         followed, values = inherited
@@ -162,17 +154,14 @@ def set_texts() -> dict[str, str]:
 
 def why_await_next_experiment(answer: ExperimentStanding) -> str:
     """Return the reason why a follower should wait for a newer experiment than the one in the
-    daemon's `answer`, or '' if it should not wait. The leader's script may still be starting and
-    loading its data.
+    daemon's `answer`, or '' if it should not wait.
     """
     if not answer["experiment"]:
         return ""
     if answer["is_leader_starting"]:
         return FOR_STARTING_LEADER
-    # If another script trains this experiment now, the follower joins it at once.
-    if not answer["is_idle"]:
+    if not answer["is_idle"]:  # another script trains it now
         return ""
-    # No script trains it, so the leader may be about to begin the next one. Wait a limited time.
     now = time.monotonic()
     gives_up_at = _gives_up_at.setdefault(answer["experiment"], now + NEXT_EXPERIMENT_S)
     return FOR_NEXT_EXPERIMENT if now < gives_up_at else ""
@@ -224,8 +213,8 @@ def _values_from_flags(declared: Config) -> Config:
 
 
 def _inherited_config(call_key: str | None = None) -> tuple[int, Config] | None:
-    """Return the result of the parent process's last call of `config`, as `_find_config` returns
-    it, or None. If `call_key` is given, the parent's call must have had the same arguments.
+    """Return what `_find_config` gave the parent process, or None. `call_key` stands for the
+    arguments of a call of `config`. If it is given, the parent's call must have had the same.
     """
     try:
         pid, key, followed, values = json.loads(os.environ.get(INHERITED, ""))
@@ -239,10 +228,9 @@ def _find_config(
     data_dir: str | os.PathLike[str] | None, declared: Config, flag_values: Config
 ) -> tuple[int, Config]:
     """Return the number of the experiment that this script follows, and the run's values. The
-    number is 0 if the script uses its own values. `flag_values` come from the flags --set.
+    number is 0 if the script uses its own values.
     """
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
-    # A script without a daemon, and the leader's script, use their own defaults and flags.
     if answer is None or answer["leads"]:
         return 0, declared | flag_values
     _check_followed(answer["config"], declared)
@@ -262,12 +250,10 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
                 return None  # `attach` says so, unless the script trains alone
             if error.exit_code != TIMED_OUT:
                 raise Refused(OLD_DAEMON if is_unknown_method(error) else str(error)) from None
-            # The call has timed out. Show the error as the reason for the wait, and ask again.
             waiting.pause(str(error))
             continue
         if answer["is_refused"]:
             raise Refused(answer["reason"])
-        # Ask again as long as the daemon, or the wait for a newer experiment, gives a reason.
         if not (reason := answer["reason"] or why_await_next_experiment(answer)):
             return answer
         waiting.pause(reason)
@@ -293,5 +279,4 @@ def _check_followed(values: Config, declared: Config) -> None:
 
 
 def _widened(value: Value, default: Value) -> Value:
-    """Convert an integer to a float if the default is a float."""
     return float(value) if type(value) is int and type(default) is float else value

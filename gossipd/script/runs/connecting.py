@@ -58,7 +58,7 @@ def connect_to_learner(
     while True:
         refuse_if_preempted()
         location = request.locate(hello)  # another job may arrive while the script waits
-        if not location.reason:  # a reason says why the script has to wait for its run
+        if not location.reason:
             addressed = replace(hello, run=location.run, is_run_finished=location.is_finished)
             if (attachment := try_to_connect(target, weights, addressed)) is not None:
                 request.on_attached(location)
@@ -82,8 +82,7 @@ def try_to_connect(target: Target, weights: Weights, hello: Hello) -> Attachment
 
 def _script_socket(target: Target) -> Path:
     """Return the socket on which the learner of the script's job listens."""
-    # `target.job` is set if the script names one of the network's jobs. Only the daemon knows that
-    # job's path.
+    # If the script names its job, only the daemon knows the path.
     if target.job:
         with contextlib.suppress(ControlError):
             return Path(call(target, "train.status")["script_socket"])
@@ -104,7 +103,7 @@ def _attachment_from(reply: Message, channel: JsonChannel, weights: Weights) -> 
         ) from None
     shapes = [*weights.parameters, *(weights.buffers if welcome.exchanges_buffers else ())]
     size_bytes = BYTES_PER_VALUE * dimension(shapes)
-    # Daemons up to 0.5.0 do not name the segments, so the names follow from their fixed order.
+    # Daemons up to 0.5.0 do not name the segments.
     names = welcome.segment_names or released_names(
         has_delay=len(channel.segments) > 1, corrects=welcome.corrects_gradients
     )
@@ -134,7 +133,7 @@ def _why_waiting(target: Target) -> str:
             ' themselves. To train this script, submit a job with [model] name = "script"'
             " (gossipd manual scripts)"
         )
-    # The daemon's reason would advise the user to start a script.
+    # In this state, the daemon's own reason would advise the owner to start a script.
     if status["state"] == "no script":
         return "the daemon is starting"
     return _wait_reason_of(status)

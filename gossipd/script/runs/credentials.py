@@ -16,10 +16,10 @@ SECRET_KEY = re.compile(
     r"(password|passwd|passphrase|(api|access|secret|private)_?key)(_|\d*$)|(secret|pwd)$"
     r"|(^|_)((hf|hub|api|auth|access|bearer|refresh)_?token|(db|user)_(pass|pwd))(_|\d*$)"
 )
-# These only say where a credential is.
+# A key with such an ending only says where a credential is.
 POINTING_ENDS = ("_file", "_path", "_dir", "_env", "_var", "_name")
-# These also name a token of a vocabulary or a key of a dictionary, as `pad_token` and `label_key`
-# do. So their text must look random too: long, and with letters after digits in two places.
+# Keys that may be harmless, such as `pad_token` and `label_key`. Their text counts as a credential
+# only if it looks random: at least 16 characters, with a letter after a digit in two places.
 AMBIGUOUS_KEY = re.compile(r"(^|_)(token|key|secret|auth|credentials?|pass|pwd|pat)(_|$)")
 RANDOM_TEXT = re.compile(r"^(?=\S{16})(\S*?\d[A-Za-z]){2}")
 # Texts that are credentials under any key.
@@ -54,8 +54,8 @@ def is_credential(key: str, value: object) -> bool:
 def without_credentials(table: Mapping[str, Any], *, is_config: bool = False) -> dict[str, Any]:
     """Return a copy of settings with HIDDEN for each credential in a config.
 
-    Unless `table` itself is the config, that is a nested table "config", as in a job, or the
-    dotted keys that stand for one.
+    `is_config` says that the whole table is a config. Otherwise only the values under a key
+    "config" are, as in {"config": {"lr": 1}} or {"experiment.config.lr": 1}.
     """
     shown = {}
     for key, value in table.items():

@@ -59,12 +59,13 @@ class Location:
     """The run to which a script should attach.
 
     - `reason`: why the script has to wait first; '' if it can attach now;
+    - `run`: the run's id; '' for whichever is current;
     - `experiment`: the number of the run's experiment; 0 for a plain script;
     - `is_finished`: whether the run has ended already.
     """
 
     reason: str = ""
-    run: str = ""  # the id; '' for whichever is current
+    run: str = ""
     experiment: int = 0
     is_finished: bool = False
 
@@ -108,7 +109,6 @@ class RunRequest:
         self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
         self._fetched_at = -math.inf  # when a missed run's model was last requested
         config = json.dumps(self._declared.values, sort_keys=True)
-        # `set_texts` has the values of the flag --set, which need a config to apply to.
         if set_texts() and not self._declared.values and not self._declared.followed:
             raise wrong_flag(NO_CONFIG)
         if not ranks.all(ranks.share(config) == config):
@@ -126,17 +126,13 @@ class RunRequest:
         return self.welcome.run if self.welcome else ""
 
     def locate(self, hello: Hello) -> Location:
-        """Ask the daemon once, and do what it says. Raises NotRunning or Refused.
-
-        The daemon may tell the script to submit the run, to wait, or to attach, or it may refuse.
-        """
+        """Ask once for the run, and submit it if it is new. Raises NotRunning or Refused."""
         try:
             answer = self._ask()
             if answer["action"] == "submit":
                 return self._submit(answer, hello)
         except ControlError as error:
-            # A plain script can do without the daemon's answer, unless it needs a new run (`gossipd
-            # run --fresh`) from a daemon that is too old to find one.
+            # A plain script can do without an answer, except for `--fresh` with an old daemon.
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
             # The script tries to connect, and learns the cause of the error there.
@@ -148,8 +144,7 @@ class RunRequest:
             return Location(answer["reason"])
         if self._is_plain:
             return self._attach_to_current_job(hello)
-        # The daemon has a run to attach to. A script that has not joined any experiment yet may
-        # have to wait for the next experiment instead.
+        # A script that belongs to no experiment yet may have to wait for a newer one.
         has_experiment = self._experiment is not None or bool(self._declared.followed)
         if not has_experiment and (reason := why_await_next_experiment(answer)):
             return Location(reason)
@@ -169,7 +164,6 @@ class RunRequest:
             self._fitter.explain()
 
     def _attach_to_current_job(self, hello: Hello) -> Location:
-        """Let a plain script attach to the current job, after it has fitted that to itself."""
         self._fitter.fit_current(hello.why_uncorrected or "")
         return Location()
 
@@ -183,7 +177,8 @@ class RunRequest:
         return call(self._target, "script.find_run", params)
 
     def _submit(self, answer: FoundRun, hello: Hello) -> Location:
-        """Begin the run. Raises Refused, unless another job has come first."""
+        """Submit the run, and return a location that makes the script ask again. Raises Refused if
+        the daemon rejects the job."""
         assert answer["job"] is not None
         uncorrected = hello.why_uncorrected or ""
         self._confirm_credentials()
@@ -192,11 +187,9 @@ class RunRequest:
         except ControlError as error:
             if error.exit_code in (UNREACHABLE, TIMED_OUT):
                 return self._after_error(error)
-            # If the current run is still the same, the job itself was refused. Otherwise another
-            # submission was faster, and the script asks again.
+            # If the current run has changed, the error only means that another job came first.
             if self._ask()["run"] == answer["run"]:
                 raise Refused(f"{self} cannot begin: {error}") from None
-        # A location with a reason makes the script wait and ask again; it then finds the new run.
         return Location(f"{self} begins")
 
     def _confirm_credentials(self) -> None:
@@ -221,9 +214,7 @@ class RunRequest:
         return all(sent.get(key) == self._declared.values[key] for key in keys)
 
     def _after_error(self, error: ControlError) -> Location:
-        """Handle a failed call of the daemon. After a timeout, return a location that makes the
-        script wait. Otherwise raise NotRunning or Refused.
-        """
+        """After a timeout, make the script wait. Otherwise raise NotRunning or Refused."""
         if error.exit_code == UNREACHABLE:
             raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
         if error.exit_code == TIMED_OUT:
@@ -233,10 +224,13 @@ class RunRequest:
         raise Refused(str(error))
 
     def _fetch_if_missed(self, answer: FoundRun, hello: Hello) -> None:
-        """Ask the daemon to fetch the final model of a run that has ended. There are two cases. If
-        the job is at a run of this experiment that the script has not reached yet, the script's run
-        may have ended without this peer. If the run has finished here, its final model was lost.
-        Raises Refused."""
+        """Ask the daemon to fetch the run's final model, if this peer may lack it. Raises Refused.
+
+        There are two cases:
+        - the job is at a run of this experiment that the script has not reached yet. Then the
+          script's own run may have ended without this peer;
+        - the run has finished here, but its final model was lost.
+        """
         is_behind = answer["run"] and answer["run"] not in _history.attached
         is_wanted = is_behind or answer["is_finished"]
         if not is_wanted or time.monotonic() - self._fetched_at < FETCH_S:

@@ -39,12 +39,10 @@ RUN_FOR_EACH = (
 
 
 class _Attached(threading.local):
-    """The runs to which this thread has attached, each as the daemon's socket and the run's id.
-    `is_last_model` checks whether a model is the one that the thread attached last.
-    """
+    """What this thread has attached so far."""
 
     def __init__(self) -> None:
-        self.runs: set[tuple[str, str]] = set()
+        self.runs: set[tuple[str, str]] = set()  # each is a daemon's socket and a run's id
         self.is_last_model: Callable[[object], bool] = lambda _: False
 
 
@@ -79,9 +77,7 @@ def check_first_model(
 
 
 def _recognizer_of(model: object) -> Callable[[object], bool]:
-    """Return a function that checks whether its argument is this same model. The function holds a
-    weak reference if possible, so that the model's memory can be freed.
-    """
+    """Return a test for this same model. If possible, the test does not keep the model alive."""
     try:
         reference = weakref.ref(_lasting_part(model))
     except TypeError:  # a dictionary whose values the script may replace in each step

@@ -5,14 +5,15 @@ those of the two keys that its owner has set. For example, a template leaves bot
 has the default of 100 rounds of 10 steps. The leader's script wants 2,505 steps. The fitted job
 then has 250 rounds of 10 steps, and the last 5 steps are dropped.
 
-If the template names no algorithm, the daemon chooses one. For that it needs to know whether the
-script's gradients can be corrected, and whether the script knows its number of records (`samples`).
+If the template names no algorithm, the daemon chooses one. So a fit is submitted with two facts:
+`uncorrected`, which says why the script's gradients cannot be corrected, or is ''; and
+`has_samples`, which says whether the script knows its number of records.
 
 Rules kept here:
 - only the leader changes the job, and only before the first round;
 - a fit starts from the template, never from an earlier fit;
-- a job whose `training.rounds` differs from the default keeps its rounds. A job with the default
-  value leaves the length to the script, because programs write the default into complete tables;
+- the script decides the length unless `training.rounds` differs from the default. The default
+  counts as left open even if it is written, because programs that write a job fill in all keys;
 - if the script's steps do not decide the run length, the owner is told why.
 """
 
@@ -46,12 +47,10 @@ JobTable = dict[str, Any]
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's current job. The fields from `run` on come from the API's method `job.show`,
-    and are empty if an older daemon lacks them.
+    """The network's current job. A field is empty if an older daemon does not report it.
 
     - `settings`: the job's tables; empty unless it is a job for scripts;
     - `run`: the id of the current run;
-    - `leader_name`: the leader's name;
     - `chosen_keys`: the settings that gossipd has chosen because the job left them open;
     - `fallback`: why the job does not have the default algorithm, or '';
     - `written_length`: the value that the owner wrote for each key of the length, or None for a key
@@ -88,12 +87,10 @@ class _ScriptJob:
 
     @property
     def may_change(self) -> bool:
-        """Whether this peer may submit a fit of the job. A run of a numbered experiment (see
-        `gossipd.config`) was fitted when it was submitted, in `JobFitter.submit`.
-        """
+        """Whether this peer may submit a fit of the job."""
+        # An experiment's run was fitted when it was submitted, in `JobFitter.submit`.
         is_fitted = bool(self.settings.get("experiment", {}).get("number"))
-        # An older daemon would accept a late fit and restart the run. So with such a daemon, this
-        # peer checks for itself that no round has been trained.
+        # An older daemon would accept a fit after the first round, and restart the run.
         return self.is_own and not is_fitted and (self.keeps_written_length or not self.has_rounds)
 
     def as_written(self, job: JobTable) -> JobTable:
@@ -124,12 +121,11 @@ class JobFitter:
         passes_samples: bool,
         fit_job: Callable[[JobTable], JobTable] | None = None,
     ) -> None:
-        """Describe the script.
+        """The arguments describe the script:
 
         - `steps`: the optimizer steps that the script wants to take, or 0 if that is unknown;
-        - `has_samples`: whether the script's number of records is known;
-        - `passes_samples`: whether the script itself has passed that number. It is false if a
-          Trainer's callback has counted the records;
+        - `passes_samples`: whether the script itself has passed its number of records. It is false
+          if a Trainer's callback has counted them;
         - `fit_job`: a function that gets the template, and returns the fitted job. If it is given,
           it decides the length in place of `steps`.
         """
@@ -143,8 +139,7 @@ class JobFitter:
         self._explained: set[str] = set()  # the lines that `explain` has printed
 
     def fit_current(self, uncorrected: str) -> None:
-        """Submit what the script decides about the current run, once for each run. `uncorrected`
-        says why its gradients cannot be corrected, or is ''."""
+        """Submit a fit of the current run, if this peer may, and if it can change anything."""
         job = _script_job(self._target)
         if not job.may_change or job.run == self._fitted_run:
             return
@@ -263,9 +258,7 @@ class JobFitter:
 
 
 def _owner_has_set(written: JobTable, key: str) -> bool:
-    """Check whether the owner has set this key of the length to another value than the default. No
-    script changes such a value.
-    """
+    """Whether this key of the length is written, with another value than the default."""
     return _length_of(written)[key] != DEFAULT_LENGTH[key]
 
 
@@ -310,8 +303,7 @@ def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
         script_params["uncorrected"] = IS_FLOWER
     fitted = _with_one_step_a_round(current.as_written(job), rounds)
     training = fitted["training"]
-    # First try to submit the length and the weighting together. If the daemon refuses that, submit
-    # the length alone.
+    # If the daemon refuses the weighting, the length is submitted alone.
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         params = {"job": {**fitted, "algorithm": algorithm}, **script_params}
@@ -347,11 +339,12 @@ def _with_one_step_a_round(written: JobTable, rounds: int) -> JobTable:
 
 
 def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
-    """Return the template `job`, fitted as `fit_to_flower` would fit it."""
+    """Fit a template to a Flower client, without submitting it. The arguments are as in
+    `fit_to_flower`."""
     fitted = _with_one_step_a_round(job, rounds)
     algorithm = job.get("algorithm", {})
     is_equal = algorithm.get("weighting", "equal") == "equal"
-    # Differential privacy and robust averaging (`liars` above 0) allow no weighting by records.
+    # Differential privacy and robust rules allow no weighting by records.
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
         fitted["algorithm"] = algorithm | {"weighting": "samples"}
