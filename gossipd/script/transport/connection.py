@@ -1,8 +1,6 @@
 """Keeps a script's connection to its learner, which may be lost and made again.
 
 Rules kept here:
-- if the script has several processes, only the first is connected. When all of them wait for a
-  message, it broadcasts that message;
 - sending never fails: a closed connection is noticed by `receive`;
 - a script that its daemon has started ends with that daemon.
 """
@@ -37,10 +35,8 @@ SUPERVISED = "GOSSIPD_SUPERVISED"
 class Attachment:
     """One connection to the learner.
 
-    - `welcome`: the learner's first message;
-    - `channel`: the socket for further messages. None in all processes but the first;
-    - `segments`: the shared memory with the model. None in all processes but the first;
-    - `why_waiting`: a function that asks the daemon why the learner sends nothing.
+    `channel` and `segments` are None in all processes but the first. `why_waiting` asks the daemon
+    why the learner sends nothing.
     """
 
     welcome: Welcome
@@ -102,8 +98,10 @@ class Connection:
         self.attachment = None
 
     def receive(self, *, wait: bool, together: bool = False) -> Message | None:
-        """Return the learner's next message. With `wait`, all processes call this and get the
-        message. Without it, the result is None if nothing has arrived."""
+        """Return the learner's next message. Without `wait`, return None if nothing has arrived.
+
+        With `wait` or `together`, all processes must call this, and all get the message.
+        """
         message = None
         if (channel := self._channel) is not None:
             try:
@@ -114,7 +112,6 @@ class Connection:
                     message = {"kind": "finish", "reason": preemption.REASON}
             except ChannelClosed:
                 message = {"kind": "closed"}
-        # All processes are here if they wait, or have agreed to look `together`.
         return self._ranks.share(message) if wait or together else message
 
     def _wait_and_explain(self, channel: JsonChannel) -> Message:
@@ -128,9 +125,7 @@ class Connection:
                 return message
 
     def send(self, kind: str, **fields: Any) -> None:
-        """Send the learner a message."""
-        # A script that a scheduler has stopped will be started again. So it must not tell the
-        # learner that its training has ended (`gossipd.script.processes.preemption`).
+        """Send the learner a message. A preempted script never says that its training `ends`."""
         if fields.get("ends") and preemption.is_preempted():
             return
         self._last_sent_at = time.monotonic()

@@ -14,7 +14,7 @@ from gossipd.script.model.tensors import Shapes, StateExtras
 from gossipd.script.protocol import VERSION, Message
 
 Properties = dict[str, tuple[str, ...]]
-"""What must be equal at all peers besides the tensors' shapes: lists of strings, by name."""
+"""What must be equal at all peers besides the tensors' shapes."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,7 +35,6 @@ class Hello:
     # The names and shapes of the exchanged parameters, in the order of the shared vector.
     parameters: Shapes
     buffers: Shapes = field(default_factory=list)
-    # What an exported model needs besides the exchanged tensors (`gossipd.script.model.tensors`).
     state_extras: StateExtras = field(default_factory=dict)
     properties: Properties = field(default_factory=dict)
     """From `attach(agree=…)` and from samples of the frozen weights (`agreement`)."""
@@ -58,8 +57,7 @@ class Hello:
     """The records of one step, in all processes together; 0 if that is unknown."""
     sampling_rate: float = 0.0
     """In a private script, the probability that a record is in a step; else 0."""
-    # Whether the script has a function `evaluate`.
-    evaluates: bool = False
+    evaluates: bool = False  # whether the script has a function `evaluate`
     counts_optimizer_steps: bool | None = None
     """False if the script counts the calls of `peer.step`."""
     follows_clock: bool | None = None
@@ -91,24 +89,18 @@ class Welcome:
 
     pid: int = 0
     part: int
-    """If the peers split one data set among them: the index of this peer's part, from 0."""
-    # The number of those parts.
+    """The index of this peer's part among the `parts` of a split data set, from 0."""
     parts: int
-    # Whether buffers, such as BatchNorm's statistics, are exchanged too.
     exchanges_buffers: bool
     needs_initial_weights: bool
     """Whether the script has to write its weights first, and then send `ready`."""
     segment_names: tuple[str, ...] = ()
     """The segments' names, in the order of their file descriptors. Older daemons send none."""
     has_guard: bool = False
-    """Whether the learner checks each turn for harm. It then needs the `sizes` of each turn, and
-    may send `undo` (`gossipd.script.protocol`).
-    """
-    # Whether the job's algorithm is `scaffold`.
-    corrects_gradients: bool = False
+    """Whether the learner needs the `sizes` of each turn, and may answer with `undo`."""
+    corrects_gradients: bool = False  # with the algorithm `scaffold`
     has_secure_aggregation: bool = False
-    run: str = ""
-    """The id of the run."""
+    run: str = ""  # its id
     is_from_neighbour: bool = False
     """Whether the run has ended without this peer, so that its model is a neighbour's."""
     optimizer: dict[str, str] = field(default_factory=dict)
@@ -120,9 +112,7 @@ class Welcome:
     # Whether the script may attach again with layers that it has unfrozen.
     accepts_new_layers: bool = False
     accepts_folder: bool = False
-    """Whether the learner accepts the message `folder`, which says how a library saves the
-    model.
-    """
+    """Whether the learner accepts the message `folder` (`gossipd.script.protocol`)."""
     compares_properties: bool = False
     compares_optional_properties: bool = False
 

@@ -19,16 +19,16 @@ class Turn:
     - `span`: with a plan, the number of rounds in this turn; 0 for an ordinary turn of one round;
     - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
     - `clip`: with differential privacy, the clipping norm; else 0;
-    - `mu`: if above 0, first blend the mixed model's last move into the optimizer's momentum, with
-      this weight (the algorithm `qg-dsgdm`, `gossipd.script.optimization.momentum`);
+    - `mu`: μ of the algorithm `qg-dsgdm` (`gossipd.script.optimization.momentum`); else 0;
     - `discards`: true if the last turn was undone, so the optimizer's momentum must be dropped;
     - `seconds`: if above 0, train for this time instead of `steps`
       (`gossipd.script.optimization.by_clock`);
-    - `share`: in such a timed turn, the factor for the learning rate, if it can be applied;
+    - `share`: with `seconds`, the factor for the learning rate, if it can be applied;
     - `judges`: true if the script must check its steps for harm (`gossipd.script.guard.outliers`);
     - `norm`: the norm of the model's parameters, for that check;
     - `corrected`: true if shared memory has a correction for the gradients
-      (`gossipd.script.correction.gradients`).
+      (`gossipd.script.correction.gradients`);
+    - `factor`: multiplies the corrected steps (`gossipd.script.correction.step_scale`).
     """
 
     round: int
@@ -45,7 +45,7 @@ class Turn:
     judges: bool = False
     norm: float = 0.0
     corrected: bool = False
-    factor: float = 1.0  # multiplies the corrected steps (`gossipd.script.correction.step_scale`)
+    factor: float = 1.0
 
     @property
     def last_round(self) -> int:
@@ -62,12 +62,8 @@ class Turn:
 class Snapshot:
     """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
 
-    The fields matter only after a turn with both `seconds` and `mu`. In timed turns, peers take
-    different numbers of steps, so the learner scales each peer's change of the weights. But the
-    part of that change which the momentum m has caused must stay equal at all peers.
-    - `carry`: to ensure that, the weights first move by −carry · m · (the sum of the turn's
-      learning rates);
-    - `counts`: the factor by which the learner scales the change.
+    The fields matter only after a turn with both `seconds` and `mu`. They are the arguments of
+    `gossipd.script.optimization.momentum.QuasiGlobalMomentum.rescale`, which explains them.
     """
 
     carry: float = 0.0
@@ -148,8 +144,8 @@ class Model:
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """A request, and the model that it needs. `request` is None for a kind of message that only a
-    later release knows."""
+    """A request, and the model to load before it. `request` is None for a kind of message that only
+    a later release knows."""
 
     request: Request | None
     model: Model | None = None

@@ -32,7 +32,8 @@ class Segments:
     At all other times, the learner may write them.
     """
     sent: memoryview | None = None
-    """`model` as the script has seen it last, float32 [dimension]. Only an overlap needs it."""
+    """`model` as the script last wrote or loaded it, float32 [dimension]. Only an overlap needs
+    it."""
     correction: memoryview | None = None
     """From the learner to the script, bfloat16 [2, trained]: the correction and the lookahead. The
     learner writes it only between turns.
@@ -56,9 +57,7 @@ class Segments:
 
 
 def segment_names(*, has_delay: bool, corrects: bool) -> tuple[str, ...]:
-    """List the segments that a job needs. `has_delay` is true if the script may have an overlap,
-    and `corrects` is true if the algorithm corrects gradients.
-    """
+    """List the segments that a job needs. `has_delay` is true if it may have an overlap."""
     names = ["model"]
     if has_delay:
         names.append("sent")
