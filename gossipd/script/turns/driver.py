@@ -94,15 +94,17 @@ class Turns:
         self._handover = handover
         self._evaluations = evaluations
         self._ranks = ranks
-        # None unless the script trains with differential privacy.
-        self._privately = privately
+        self._privately = privately  # None without differential privacy
         self._end_warnings = end_warnings
         self._on_left = on_left
-        # Whether a plan makes the current turn differ from a plain round.
+        # Whether a plan makes the current turn differ from a plain round: it is longer, an overlap
+        # follows it, or it begins with the steps of the previous overlap.
         self._is_planned_turn = False
-        self._is_shared_joint: bool | None = False  # as the learner has said last
-        self._shows_shared_model = False  # during an evaluation that leaves out the overlap
-        self._dropped_steps = 0  # those of this turn that a replaced model has undone
+        # These three decide `is_joint`. The script has the joint model if the last model that it
+        # loaded from shared memory was joint, and its weights have no step of its own since then.
+        self._is_shared_joint: bool | None = False
+        self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
+        self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
         self._last_steps_done = 0
         self._polled_at = time.monotonic()
 
@@ -115,7 +117,6 @@ class Turns:
         self._peer.part = welcome.part
         self._peer.parts = welcome.parts
         self._handover.on_attached(attachment)
-        # The learner has no model yet, so it starts from this script's weights.
         if welcome.needs_initial_weights:
             self._handover.write_first(attachment)
             self._connection.send("ready")
@@ -126,8 +127,6 @@ class Turns:
     def after_step(self) -> None:
         """Answer the learner, and offer the weights at the end of a turn."""
         self.local.after_step()
-        # Block if the script may take no further step, for example because its overlap is over.
-        # Otherwise only handle the messages that have arrived.
         if self._state.must_wait(self.steps.taken):
             self._wait_for_learner()
         else:
@@ -136,7 +135,6 @@ class Turns:
         is_done = self.has_done_turn()
         if self._is_attached:
             self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
-        # The guard needs further steps to decide on a suspicion, so the turn goes on.
         if is_done and self._handover.guard.is_waiting:
             self.steps.is_extended = True
         elif is_done:
@@ -145,13 +143,10 @@ class Turns:
             while self.steps.borrowed and self.has_done_turn():
                 self._offer()
         self._update_peer_round()
-        # Once in each turn, this event starts the check for newly unfrozen layers.
         self._handle(Script.STEPPED)
 
     def end_turn(self, samples: int) -> None:
-        """Offer a whole turn that was trained in one call on `samples` records, and wait for the
-        next turn.
-        """
+        """Offer a turn that was trained in one call on `samples` records, and wait for the next."""
         self.steps.taken = self.steps.per_turn
         self._handle(Script.WAITS)  # no overlap, so `_offer` blocks until the next turn
         self._handover.after_turn()
@@ -178,15 +173,14 @@ class Turns:
             )
             self.close()
             return False
-        # At its exit, a process cannot rely on the other processes. So a script of several
-        # processes cannot load the mixed model that the next turn would need.
+        # The steps of an overlap belong to the next turn, so the script waits for that turn to
+        # offer them. But a script of several processes that exits drops them: the turn would load
+        # the mixed model, and at its exit a process cannot rely on the others for that.
         is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
         skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
-        # The steps of an overlap belong to the next turn, so that turn is needed to offer them.
         if not skips_last_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
-        # A script that a scheduler stops has not really ended, so it gets no such message.
         if not is_preempted(waits=True):
             say(
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
@@ -217,17 +211,14 @@ class Turns:
         return False if has_own_steps else self._is_shared_joint
 
     def has_done_turn(self) -> bool:
-        """Check whether the turn's steps are done. Steps that a GradScaler has skipped do not
-        count.
-        """
+        """Check whether the script is in a turn, and has taken all its steps."""
         has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
         return has_turn and self.steps.is_turn_complete()
 
     @property
     def steps_done(self) -> int:
-        """The number of steps of the whole training so far. It never decreases. If turns end after
-        a fixed time, peers take different numbers of steps, so all peers report the middle of their
-        round.
+        """The number of steps of the whole training so far. It never decreases, so that schedules
+        do not go back if a round is repeated.
         """
         will_attach = self._connection.attach is not None
         has_had_turn = self._state.round > 0
@@ -235,7 +226,6 @@ class Turns:
             return self.steps.taken
         if self._peer.finished:
             return self._last_steps_done
-        # A peer may have to repeat a round, but schedules must not go back.
         self._last_steps_done = min(self._peer.steps, max(self._last_steps_done, self._position))
         return self._last_steps_done
 
@@ -244,7 +234,8 @@ class Turns:
         """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
         state = self._state
         is_turn_open = state.rounds_done < state.round
-        if self.steps.is_by_clock and is_turn_open:  # the middle of the turn; see `steps_done`
+        # By the clock, peers take different numbers of steps. So all count the middle of the turn.
+        if self.steps.is_by_clock and is_turn_open:
             in_turn = (self.steps.per_turn - 1) // 2
         else:
             in_turn = self.steps.position_in_turn()
@@ -252,13 +243,10 @@ class Turns:
 
     @property
     def _later_rounds(self) -> int:
-        """The number of rounds that follow the current turn's round."""
         return self._peer.rounds - self._state.round
 
     def _update_peer_round(self) -> None:
-        """Set `peer.round` to the round of the next step. With a plan, one turn may span several
-        rounds.
-        """
+        """Within a turn of several rounds, set `peer.round` to the round of the next step."""
         if self._is_planned_turn and self._state.phase in (Phase.TRAINING, Phase.EXCHANGING):
             self._peer.round = min(self._peer.rounds, self._position // self.steps.per_round + 1)
 
@@ -274,9 +262,7 @@ class Turns:
     # Events.
 
     def _offer(self, *, ends: bool = False, samples: int = 0) -> None:
-        """Send `done`, and wait for the learner's answer. `ends` is true if the script trains no
-        further. `samples` is the new size of the training set, or 0 if the size is unchanged.
-        """
+        """Send `done`, and wait for the learner. `gossipd.script.protocol` explains the fields."""
         if self._privately is not None:
             self._privately.check()
         self._is_shared_joint = False
@@ -301,9 +287,7 @@ class Turns:
             self._receive(wait=True)
 
     def _poll(self) -> None:
-        """Handle the messages that have arrived, and report the progress; at most once in POLL_S. A
-        script of several processes reads no messages here, because they would get out of step.
-        """
+        """Handle the messages that have arrived, and report the progress."""
         if (now := time.monotonic()) - self._polled_at <= POLL_S:
             return
         self._polled_at = now
@@ -323,8 +307,6 @@ class Turns:
 
     def _receive(self, *, wait: bool, together: bool = False) -> bool:
         """Handle the next message. Returns False if there is none, or it is too early for it."""
-        # This time does not count as training. `held` is a message that came too early for the
-        # state machine; it is tried again before any new message is read.
         with self.local.times.paused():
             if (event := self._state.held) is None:
                 if (message := self._connection.receive(wait=wait, together=together)) is None:
@@ -334,7 +316,6 @@ class Turns:
         return self._state.held is None
 
     def _handle(self, event: Event) -> None:
-        """Feed one event to the state machine, and perform the effects that it returns."""
         self._state, effects = handle(self._state, event, self.steps.taken)
         if isinstance(event, Received) and event.model and self._state.held is None:
             self._is_shared_joint = event.model.is_joint
@@ -407,8 +388,6 @@ class Turns:
         self._peer.round_s = turn.seconds
         self._peer.steps = turn.rounds * turn.steps
         has_plan = turn.span > 0 and not turn.seconds
-        # A plan matters only if the turn differs from a plain round: it is longer, an overlap
-        # follows it, or it begins with the steps of the previous overlap.
         self._is_planned_turn = has_plan and (
             turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
         )
@@ -419,7 +398,7 @@ class Turns:
         self.local.begin_turn(self._attachment, turn)
         self._update_peer_round()
         if self._privately is not None:
-            # Set the overlap to 0, because daemons of 0.1.0 give even a private script one.
+            # Set the overlap to 0, because daemons of 0.1.0 allow it even for a private script.
             self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
@@ -460,8 +439,8 @@ class Turns:
             else:
                 self.local.forget_steps()
                 self.steps.start_clock(self._peer.round_s)
-        # Raise, because otherwise the script would leave its loop and save an incomplete model as
-        # the result.
+        # Without the error, the script would leave its loop and save an incomplete model as the
+        # result.
         except RunRefused:
             self.close()
             raise

@@ -5,8 +5,7 @@ A turn calls `take_correction` at its start, `after_step` after each step, and `
 turn. `apply` loads the mixed model in one of two ways:
 - without an overlap, the script has waited, and the segment `model` replaces its weights;
 - with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
-  these steps. The segment `sent` has the weights from before the mixing, and is used only from the
-  first call of `expect_overlap` on.
+  these steps. The segment `sent` has the weights from before the mixing.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -67,7 +66,7 @@ class Handover:
         # been checked with them (`_check_optimizer`).
         self._mixing_samples: tuple[list[float], list[float]] | None = None
         self._has_ever_moved = False  # whether the script's steps have changed the weights yet
-        # The watcher exists only in the first process, and only while the script trains.
+        # Only in the first process, and only while the script trains.
         self._unshared_watcher: UnsharedWatcher | None = None
         self._ranks = ranks
         # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
@@ -93,8 +92,6 @@ class Handover:
         self._has_overlap = False
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
-        # A layer that the script unfreezes later is trained before it is first exchanged. Secure
-        # aggregation must hide those steps too, so the layer's earlier values are kept for a reset.
         if attachment.welcome.has_secure_aggregation:
             self._trained.keep_originals()
         if (
@@ -123,9 +120,7 @@ class Handover:
         return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
     def forget_measurements(self) -> None:
-        """Drop the cached distance, because the script may have changed its weights since its last
-        step.
-        """
+        """Make `measure` read the weights anew: the script may have changed them since its step."""
         self._recovery.forget_change()
 
     def undo(self) -> None:
@@ -182,24 +177,18 @@ class Handover:
         self._has_ever_moved = self._has_ever_moved or has_moved
 
     def expect_overlap(self, attachment: Attachment) -> None:
-        """Note that from this turn on, the script may take steps between `snapshot` and `apply`.
-        The segment `sent` then keeps the weights as they were sent.
-        """
+        """Keep the segment `sent` up to date from now on."""
         segments = attachment.segments
         if not self._has_overlap and segments is not None and segments.sent is not None:
             segments.sent[:] = segments.model
         self._has_overlap = True
 
     def _sent(self, attachment: Attachment) -> memoryview | None:
-        """Return the segment with the weights as they were sent. Returns None if no turn has had an
-        overlap, or if this process has no shared memory.
-        """
         return attachment.segments.sent if attachment.segments and self._has_overlap else None
 
     def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
-        """At the start of a turn, load its correction, if the learner corrects gradients. `is_zero`
-        is true if the learner has written no correction for this turn. The gradients are then only
-        added up.
+        """At the start of a turn, load its correction, if the learner corrects gradients. With
+        `is_zero`, this turn has none, so the gradients are only added up for their mean.
         """
         if not attachment.welcome.corrects_gradients:
             return
@@ -235,8 +224,7 @@ class Handover:
         """Load the learner's mixed model into the script's weights.
 
         `changed` has the ranges of the vector to load; None loads all of it. `keeps_steps` is true
-        if the script has taken steps since its snapshot. Then only the change that the mixing made
-        is added, so that those steps are kept.
+        if the script has taken steps since its snapshot.
         """
         segments = attachment.segments
         buffers = attachment.welcome.exchanges_buffers
@@ -244,7 +232,6 @@ class Handover:
         sent = self._sent(attachment)
         before = self._weights.sample()
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
-        # Move these copies with the weights. After a whole new model, set them to it.
         with moving_along(self._optimizers):
             if keeps_steps and changed is not None:
                 self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
@@ -273,9 +260,7 @@ class Handover:
             self._weights.replace(own, buffers=buffers)
 
     def finish(self) -> None:
-        """Leave the job, which has ended. The optimizers' copies of the weights get the final
-        values.
-        """
+        """Give the optimizers' copies of the weights the final values, and leave the job."""
         make_equal(self._optimizers)
         self.leave()
 
@@ -313,7 +298,6 @@ class Handover:
             name: id(weight) for name, weight in parameters.items() if id(weight) in optimized
         }
         for name, earlier_id in earlier_ids.items():
-            # The model has a new tensor under this name, and no optimizer has that tensor.
             is_lost = (
                 name in parameters
                 and name not in self._optimized_ids
@@ -344,10 +328,8 @@ def has_undone_mixing(before: list[float], mixed: list[float], now: list[float])
     """Check whether a step has taken the weights back to where they were before the mixing."""
     if _distance(before, mixed) <= MIN_MIXED_FRACTION * max(map(abs, mixed), default=0.0):
         return False
-    # The weights are more than ten times closer to their old values than to the mixed values.
     return 10 * _distance(now, before) < _distance(now, mixed)
 
 
 def _distance(a: list[float], b: list[float]) -> float:
-    """Return the largest absolute difference between two samples of the weights."""
     return max((abs(x - y) for x, y in zip(a, b, strict=True)), default=0.0)

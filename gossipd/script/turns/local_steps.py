@@ -43,20 +43,18 @@ class LocalSteps:
             self._handover.expect_overlap(attachment)
         if turn.discards and self._optimizers is not None:  # the learner has undone the last turn
             drop_momentum(self._optimizers.all)
-        # `mu` is above 0 if the job's algorithm replaces the optimizer's momentum in each round.
         if turn.mu and self._optimizers is not None:
             self._momentum = self._momentum or QuasiGlobalMomentum(self._optimizers)
             self._momentum.begin_round(turn.mu)
         self._handover.take_correction(
             attachment, is_zero=not turn.corrected, step_factor=turn.factor
         )
-        # In a turn by the clock, `share` is a factor for the learning rate. The scaler's hook is
-        # added after the momentum's hook, which has to see the script's own rate.
+        # The scaler's hook must follow the momentum's hook, which has to see the script's own rate.
         if turn.seconds:
             self._rate_scaler.begin_turn(turn.share, self._handover.exchanged())
             if self._optimizers is None:
                 self._step_scaler.begin_turn(turn.share)
-        if turn.judges:  # whether the guard watches this turn
+        if turn.judges:
             self._guard.begin_turn(attachment, turn.norm)
         self.steps.start_clock(turn.seconds)
 
@@ -102,9 +100,7 @@ class LocalSteps:
         self._handover.forget_measurements()
 
     def end_turn(self, attachment: Attachment) -> Message:
-        """Return the fields of the message `done`, which tells the learner that the turn is over
-        (`gossipd.script.protocol`). Then reset the counters.
-        """
+        """Return the fields of `done` (`gossipd.script.protocol`), and reset the counters."""
         guard = self._guard
         steps = max(0, self.steps.taken - guard.discarded)
         first_loss = self.losses.first()
@@ -138,9 +134,7 @@ class LocalSteps:
         return done
 
     def before_snapshot(self, snapshot: Snapshot) -> None:
-        """In a turn by the clock, adjust the weights so that the momentum has moved them equally
-        far at all peers. This happens just before the weights are given to the learner.
-        """
+        """In a turn by the clock, make the momentum's part of the update equal at all peers."""
         if self.steps.is_by_clock and self._momentum is not None:
             self._momentum.rescale(carry=snapshot.carry, counts=snapshot.counts)
 

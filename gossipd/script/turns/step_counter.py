@@ -25,9 +25,9 @@ class StepCounter:
         count this many steps for each round.
         """
         self.per_turn = 1
-        """The steps in a turn. With a plan, one turn may span several rounds."""
+        """`per_round` times the turn's span."""
         self.borrowed = 0
-        """The steps that extended turns have taken from the next ones."""
+        """The steps that earlier turns have borrowed from this turn and later ones."""
         self.is_extended = False
         """Whether the guard has kept this turn open beyond its end."""
         self._optimizers = optimizers
@@ -52,7 +52,7 @@ class StepCounter:
             return False
         if self._deadline is not None and not self._deadline.is_over(self.taken):
             return False
-        # Reading the number of skipped steps waits for the GPU, so it is done only at this point.
+        # Reading the number of skipped steps waits for the GPU, so it comes last.
         if self._optimizers is not None:
             self.taken -= self._optimizers.take_skipped()
         return self.taken >= needed

@@ -26,7 +26,7 @@ class StepTimes:
             self._since = time.perf_counter()
 
     def end_step(self) -> None:
-        """A step is over."""
+        """Note the time of the script's first step. Later calls do nothing."""
         if not self._has_stepped:
             self._has_stepped = True
             self._add_elapsed()

@@ -57,18 +57,14 @@ class State:
     phase: Phase = Phase.DETACHED
     round: int = 0
     """The last round of the current turn, or 0 before the first turn."""
-    # The number of rounds whose steps are complete.
-    rounds_done: int = 0
+    rounds_done: int = 0  # the rounds whose steps are complete
     overlap: int = 0
-    """The steps between a snapshot and the use of its result."""
     model_version: int = -1
     """The version of the shared model that was applied last; −1 if none was."""
     held: Received | None = None
     """A message that came before the overlap was over. It is handled again before any other."""
     is_paused: bool = False  # true between the learner's Pause and its Resume
-    # True from the beginning of a turn until the next event STEPPED. So the check for unfrozen
-    # layers runs once in each turn.
-    is_turn_new: bool = False
+    is_turn_new: bool = False  # true until the turn's first STEPPED, which checks the layers
 
     def must_wait(self, steps: int) -> bool:
         """Check whether the script must wait for a message before its next step. `steps` is the
@@ -103,8 +99,8 @@ class TurnDone:
 
     - `has_steps`: false if the turn had no steps, so there is nothing to offer;
     - `ends`: true if the script trains no further;
-    - `borrowed`: the steps that this turn has taken beyond its regular length. The next turn is
-      shorter by these steps, and so is the overlap, whose steps belong to the next turn.
+    - `borrowed`: the steps that were borrowed from the next turn. They shorten the overlap too,
+      because its steps belong to that turn.
     """
 
     has_steps: bool
@@ -155,7 +151,7 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             # With an overlap of 0 in this phase, the script waits for its first turn.
             return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
         case Script.WAITS:
-            # A script that has ended must block too, which it does in EXCHANGING without overlap.
+            # A script in ENDED would not wait for messages. In EXCHANGING without overlap, it does.
             phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
             return replace(state, phase=phase, overlap=0), []
         case Script.GREW:
@@ -178,14 +174,11 @@ def handle(state: State, event: Event, steps: int) -> Transition:
 
 
 def _on_message(state: State, message: Received, steps: int) -> Transition:
-    """Handle a message of the learner. It may announce a model in shared memory, and may have a
-    request. A new model is loaded before the request is answered.
-    """
+    """Load the message's model if it is new, and then answer its request."""
     model = message.model
     if model is None or model.version == state.model_version:
         return _answer(state, message.request)
-    # A mixed model must wait until the overlap is over. A model that replaces all weights
-    # (`changed` is None) is loaded at once.
+    # A model that is not mixed replaces all weights, so it need not wait for the overlap's end.
     is_mixed = model.changed is not None
     is_in_overlap = steps < state.overlap and state.phase in (Phase.TRAINING, Phase.EXCHANGING)
     if is_mixed and is_in_overlap:
@@ -196,9 +189,7 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
 
 
 def _answer(state: State, request: Request | None) -> Transition:
-    """Return the next state and the effects for one of the learner's requests. Most requests are
-    themselves the effect.
-    """
+    """Handle one of the learner's requests. Most requests are themselves the effect."""
     match request:
         case Turn():
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
@@ -215,7 +206,6 @@ def _answer(state: State, request: Request | None) -> Transition:
         case Finish():
             return replace(state, phase=Phase.LEFT), [request, Do.DISCONNECT, Do.LEAVE]
         case Closed():
-            # The connection has ended. In a turn, train on, and attach again when the turn is done.
             if state.phase is Phase.TRAINING:
                 return _detached(state), [Do.DISCONNECT]
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]
