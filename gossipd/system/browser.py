@@ -18,8 +18,7 @@ import sys
 import webbrowser
 
 APPLE_SCRIPT = ("/usr/bin/osascript",)
-# Enough for a browser's first start. The link stays valid for longer, and is printed after this
-# timeout.
+# Enough for a browser's first start. After this timeout, the link is printed, and is still valid.
 OPEN_S = 30.0
 
 
@@ -32,7 +31,7 @@ def open_link(url: str) -> bool:
 
 
 def open_by_apple_event(url: str) -> bool:
-    """Show an address in macOS' default browser, without putting it on any command line."""
+    """Do what `open_link` does, on macOS."""
     script = f"open location {json.dumps(url)}\n".encode()  # AppleScript quotes ASCII as JSON does
     try:
         subprocess.run(APPLE_SCRIPT, input=script, capture_output=True, timeout=OPEN_S, check=True)

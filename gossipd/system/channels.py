@@ -29,11 +29,11 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Protocol, TypeVar
 
-SECRET_BYTES = 32  # cannot be guessed
+SECRET_BYTES = 32
 CONNECT_S = 5.0  # loopback takes a millisecond, unless a firewall holds the connection
 MAX_STRANGERS = 64  # the foreign connections that are closed before giving up
-INTERRUPT_CHECK_S = 0.2  # Ctrl-C does not end a `select` on Windows
-PASSED_FILES = "GOSSIPD_PASSED_FILES"  # on Windows, a child inherits handles without descriptors
+INTERRUPT_CHECK_S = 0.2
+PASSED_FILES = "GOSSIPD_PASSED_FILES"  # an environment variable; see `passing_files`
 
 
 class Source(Protocol):
@@ -62,10 +62,8 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
     each other and not to another program. Raises OSError.
     """
     listener.settimeout(CONNECT_S)
-    # The stack closes both sockets, unless `pop_all` is reached.
     with contextlib.ExitStack() as on_error:
         first = on_error.enter_context(socket.create_connection(listener.getsockname(), CONNECT_S))
-        # Accept until the connection from `first` arrives, and close those of other programs.
         for _ in range(MAX_STRANGERS):
             second, address = listener.accept()
             if address == first.getsockname():
@@ -75,7 +73,6 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
             raise ConnectionError("other programs keep connecting to a private channel")
         on_error.enter_context(second)
         second.settimeout(CONNECT_S)
-        # Prove the pair in both directions: a random secret must arrive at the other end.
         for sender, receiver in ((first, second), (second, first)):
             sender.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             secret = os.urandom(SECRET_BYTES)
@@ -90,9 +87,10 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
 
 
 def options_to_pass(end: socket.socket) -> dict[str, Any]:
-    """Return the options of Popen for a child that calls `passed_end(end.fileno())`.
+    """Return the options of Popen that pass a channel's end to a child.
 
-    If the child then has a pipe as `stdin`, write `input_to_pass` to it, and close it."""
+    The parent then writes `input_to_pass` to the child's `stdin`, if that is a pipe, and closes it.
+    The child calls `passed_end`."""
     if sys.platform == "win32":
         return {"stdin": subprocess.PIPE}
     else:
@@ -133,7 +131,6 @@ def passing_files(
         listed = " ".join(f"{number}:{handle}" for number, handle in handles.items())
         startup = subprocess.STARTUPINFO(lpAttributeList={"handle_list": [*handles.values()]})
         with contextlib.ExitStack() as stack:
-            # The files are inheritable only during the block.
             for number in descriptors:
                 stack.callback(os.set_inheritable, number, os.get_inheritable(number))
                 os.set_inheritable(number, True)
@@ -149,7 +146,6 @@ def open_passed_files() -> None:
         for entry in os.environ.pop(PASSED_FILES, "").split():
             number, handle = map(int, entry.split(":"))
             (descriptor,) = take_handles([handle])
-            # Move the file to the descriptor number that it has in the parent.
             if descriptor != number:
                 os.dup2(descriptor, number, inheritable=False)
                 os.close(descriptor)

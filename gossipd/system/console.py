@@ -25,8 +25,7 @@ def prepare_streams() -> None:
                 stream = open(os.devnull, mode, encoding="utf-8")  # noqa: SIM115
                 setattr(sys, name, stream)
             if isinstance(stream, io.TextIOWrapper):
-                # This error means that the input stream was read from already, so it cannot be
-                # reconfigured.
+                # A stream that was read from already cannot be reconfigured.
                 with suppress(io.UnsupportedOperation):
                     _prepare(stream, is_input=mode == "r")
 

@@ -49,9 +49,7 @@ _unsynced_devices: set[int] = set()  # the file systems of which this process ha
 
 
 def write_whole(path: Path, data: bytes, *, private: bool = False, sync: Sync = "name") -> None:
-    """Write `data` to `path` atomically: the file gets all the data, or stays as it was. See
-    `whole_file` for the options.
-    """
+    """Write `data` with `whole_file`, which explains the options."""
     with whole_file(path, private=private, sync=sync) as file:
         file.write(data)
 
@@ -82,9 +80,7 @@ def whole_file(
 def whole_path(
     path: Path, *, sync: Sync = "name", unfinished: Path | None = None
 ) -> Iterator[Path]:
-    """Yield a temporary path, and rename it to `path` if the block ends without an exception. This
-    is `whole_file` for a library that creates and closes the file itself.
-    """
+    """Like `whole_file`, but yield the temporary path, for a library that opens the file itself."""
     if unfinished is None:
         stem = os.fsencode(path.name)[:MAX_STEM_BYTES].decode(errors="ignore")
         unfinished = path.with_name(f".{stem}.new")
@@ -107,8 +103,8 @@ def sync_file(descriptor: int) -> None:
     if sys.platform == "darwin":
         import fcntl
 
-        # Apple's fsync leaves the data in the drive's cache, so try F_FULLFSYNC. If the file system
-        # does not support that, fall back to fsync.
+        # Apple's fsync leaves the data in the drive's cache. F_FULLFSYNC does not, but some file
+        # systems lack it.
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
@@ -121,7 +117,8 @@ def sync_file(descriptor: int) -> None:
 def sync_folder(folder: Path) -> None:
     """Flush a folder's entries to the disk, so that a new or renamed file survives a power cut.
 
-    Some network and FUSE file systems cannot do that. As in SQLite, the write then still counts.
+    Some network and FUSE file systems cannot do that. This then only warns, and the write counts as
+    done, as in SQLite.
     """
     if sys.platform == "win32":
         from gossipd.system import windows_files

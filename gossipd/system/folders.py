@@ -53,9 +53,7 @@ def cache_folder() -> Path:
 
 
 def is_on_network_drive(path: Path) -> bool:
-    """Check whether a path is on a network file system. Raises OSError if the system does not
-    tell.
-    """
+    """Check whether a path is on a network file system. Raises OSError if that is unknown."""
     path = path.resolve()
     if sys.platform == "win32":
         from gossipd.system import windows_files
@@ -75,6 +73,7 @@ def _file_systems() -> dict[Path, str]:
         file_systems = {}
         for line in Path("/proc/self/mounts").read_bytes().splitlines():
             _, escaped, kind, *_ = line.split(b" ")
+            # The kernel writes a space in a path as \040, and some other characters likewise.
             folder = re.sub(rb"\\([0-7]{3})", lambda match: bytes([int(match[1], 8)]), escaped)
             file_systems[Path(os.fsdecode(folder))] = os.fsdecode(kind)
         return file_systems

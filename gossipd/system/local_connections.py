@@ -95,7 +95,7 @@ else:
             self._path = path
             self._socket = socket.socket(socket.AF_UNIX)
             try:
-                # Bind at a temporary path, and rename it when the socket is private and listening.
+                # The socket gets its real path only when it is private and listening.
                 prepared = path.with_suffix(".new")
                 if is_address(prepared):
                     prepared.unlink()

@@ -8,7 +8,8 @@ ends prove that they have read that file:
     client -> listener   its nonce, HMAC-SHA256(secret, "client" + both nonces)
     listener -> client   HMAC-SHA256(secret, "server" + both nonces)
 
-Each part has 32 bytes, and the listener's nonce comes first (docs/programming/control-api.md).
+Each nonce and each HMAC is a *part* of 32 bytes. In "both nonces", the listener's comes first
+(docs/programming/control-api.md).
 
 Rules kept here:
 - the secret is never sent, and each listener has a new secret;
@@ -127,17 +128,17 @@ class Listener:
     def __init__(self, path: Path, *, backlog: int) -> None:
         self._path = path
         self._backlog = backlog
-        # The clients that have not sent their proof yet, oldest first, each with the bytes of its
-        # handshake so far.
+        # Oldest first, each with its handshake so far. A complete one has three parts: the
+        # listener's nonce, the client's nonce, and the client's proof.
         self._unproven: dict[socket.socket, bytes] = {}
         self._proven: deque[socket.socket] = deque()
         with ExitStack() as stack:
             self._socket = stack.enter_context(bound_socket(HOST, 0))
             self._socket.listen(socket.SOMAXCONN)
             self._socket.setblocking(False)
-            # A socket pair connects the thread to the listener's user. The thread sends one byte
-            # for each proven client, which makes `fileno` readable. The thread ends when
-            # `_owner_end` closes.
+            # The thread sends one byte on this socket pair for each proven client, so that the
+            # listener's owner can wait for clients with `select`. The thread ends when `_owner_end`
+            # closes.
             self._owner_end, self._thread_end = map(stack.enter_context, socket.socketpair())
             self._owner_end.setblocking(False)
             port = self._socket.getsockname()[1]
@@ -199,8 +200,6 @@ class Listener:
 
     def _check(self, client: socket.socket) -> None:
         """Read more of a client's answer. When that is complete, admit the client or close it."""
-        # A complete handshake has three parts: the listener's nonce, the client's nonce, and the
-        # client's proof.
         missing = 3 * PART_BYTES - len(self._unproven[client])
         try:
             received = client.recv(missing)

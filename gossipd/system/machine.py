@@ -61,8 +61,6 @@ def usable_memory_bytes() -> int:
 def free_memory_bytes() -> int:
     """Return how much more memory this process can take without swapping or being throttled."""
     if sys.platform == "linux":
-        # Take the smallest of: the usable memory, the machine's available memory, and what is left
-        # under the limit of each control group.
         free = [usable_memory_bytes()]
         if (available_kb := _read_counters(MEMINFO).get("MemAvailable:")) is not None:
             free.append(available_kb << 10)
@@ -151,9 +149,6 @@ def has_nvidia_driver() -> bool:
 
 
 def _watch_memory(further_bytes: int, exit_code: int) -> None:
-    """Start a thread that ends this process when its resident memory has grown by
-    `further_bytes`.
-    """
     import threading
     import time
 
@@ -176,9 +171,7 @@ def _data_bytes() -> int:
 
 
 def _read_counters(file: Path) -> dict[str, int]:
-    """Parse a kernel file whose lines have a name and a number. The result is empty if the file
-    cannot be read.
-    """
+    """Parse lines with a name and a number. The result is empty if the file cannot be read."""
     try:
         lines = map(str.split, file.read_text(encoding="ascii").splitlines())
         return {name: int(number) for name, number, *_ in lines}
@@ -209,7 +202,6 @@ def _memory_limits(files: Sequence[tuple[str, str]]) -> list[tuple[Path, int]]:
 
 def _cpu_control_groups() -> Iterator[Path]:
     """Yield the folders of this process's CPU control groups, and of all their visible parents."""
-    # First find this process's groups, from lines of the form "id:controllers:path".
     group_by_file_system = {}  # the key is "cgroup" or "cgroup2"
     for line in os.fsdecode((OWN_PROCESS / "cgroup").read_bytes()).splitlines():
         _, controllers, name = line.split(":", 2)
@@ -217,8 +209,8 @@ def _cpu_control_groups() -> Iterator[Path]:
             group_by_file_system["cgroup2"] = Path(name)
         elif "cpu" in controllers.split(","):
             group_by_file_system["cgroup"] = Path(name)
-    # Then find where they are mounted. A line's fourth and fifth fields are the mounted group and
-    # the mount point. The type of the file system follows " - ".
+    # A line's fourth and fifth fields are the mounted group and the mount point. The type of the
+    # file system follows " - ".
     for line in os.fsdecode((OWN_PROCESS / "mountinfo").read_bytes()).splitlines():
         mount, _, file_system = line.partition(" - ")
         # In a container, the mount's root may be the container's own group.
@@ -230,9 +222,7 @@ def _cpu_control_groups() -> Iterator[Path]:
 
 
 def _cpu_quota(group: Path) -> float:
-    """Read a control group's CPU quota in cores. The result is 0 or negative if the group has no
-    quota.
-    """
+    """Read a control group's CPU quota in cores; 0 or less if it has none."""
     with contextlib.suppress(OSError, ValueError):  # version 2 writes "max" for no quota
         quota, period = (group / "cpu.max").read_bytes().split()
         return int(quota) / int(period)

@@ -21,8 +21,8 @@ IS_WINDOWS = sys.platform == "win32"
 IGNORES_CASE = sys.platform in ("win32", "darwin")  # as their disks do by default
 MAX_SOCKET_PATH = 103  # bytes on macOS
 MAX_SOCKET_PATH_HERE = 107 if sys.platform == "linux" else MAX_SOCKET_PATH
-# Windows' limits in UTF-16 units, unless an administrator has enabled long paths. A folder leaves
-# room for a name of 8.3 characters.
+# Windows' limits in UTF-16 units, unless an administrator has enabled long paths. A folder's path
+# must leave room for a file name of 12 characters.
 MAX_WINDOWS_PATH = 259
 MAX_WINDOWS_FOLDER = 247
 
@@ -45,16 +45,13 @@ def is_name(name: str) -> bool:
 
 
 def portable(name: str) -> str:
-    """Make a name portable by inserting underscores. Two different names may give the same
-    result.
-    """
+    """Make a name portable with underscores. Two different names may give the same result."""
     name = _FORBIDDEN.sub("_", name)
     return name if is_portable(name) else f"_{name}"
 
 
 def inside(folder: Path, relative: str) -> Path:
-    """Join `folder` and a relative path with forward slashes, such that the result stays inside
-    `folder`.
+    """Join `folder` and a relative path that has forward slashes. The result stays inside `folder`.
 
     Raises ValueError if a component of the path is not a valid file name on this system.
     """

@@ -26,8 +26,7 @@ from typing import Any
 
 from gossipd.system.shared_memory import MFD_CLOEXEC
 
-# Two constants of Linux, written out because conda's builds of Python lack them. The first is the
-# `fcntl` command that reads a memory file's seals. The second asks `madvise` for huge pages.
+# conda's builds of Python lack these two constants of Linux.
 F_GET_SEALS = 1034
 MADV_HUGEPAGE = 14
 DESCRIPTOR_BYTES = 4  # a file descriptor is a C int
@@ -36,11 +35,8 @@ MIN_LARGE_PAGES_BYTES = 1 << 22
 
 
 class PassedMemory:
-    """Owns the descriptor of a memory file. Reading and writing release the GIL.
-
-    Objects of this class are created only on Linux. The methods test `sys.platform` for the sake of
-    type checkers on other systems.
-    """
+    """Owns the descriptor of a memory file. Reading and writing release the GIL. The methods test
+    `sys.platform` only for type checkers on other systems."""
 
     def __init__(self, descriptor: int) -> None:
         self.descriptor = descriptor

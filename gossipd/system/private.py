@@ -60,7 +60,7 @@ def make_private(path: Path) -> None:
             raise PermissionError(f"{path} belongs to another user")
         if not is_private(path):
             windows_files.make_private(path)
-        # Otherwise, sharing the parent folder would give access.
+        # Stop inheriting, or sharing the parent folder later would give others access.
         if not windows_files.is_protected(path):
             windows_files.protect(path)
     elif not is_private(path):

@@ -62,8 +62,8 @@ def start(
     """Start a child, with the `options` of Popen. It opens no console window. Raises OSError."""
     command, options = popen_arguments(command, kind, **options)
     if sys.platform == "win32" and kind is Kind.DETACHED:
-        # Try to leave the parent's job object. An SSH server or an editor ends all processes of its
-        # job object, but may forbid leaving it.
+        # An SSH server or an editor ends all processes of its job object. So try to leave that
+        # object, which may be forbidden.
         flags = options["creationflags"] | subprocess.CREATE_BREAKAWAY_FROM_JOB
         with contextlib.suppress(PermissionError):
             return subprocess.Popen(command, **{**options, "creationflags": flags})
@@ -78,10 +78,8 @@ def popen_arguments(
     """
     command = list(command)
     if sys.platform == "win32":
-        # Windows needs three adjustments: the program's path, the output, and the creation flags.
         variables = dict(os.environ if options.get("env") is None else options["env"])
-        # In a virtual environment, skip its launcher and run the real interpreter. The variable
-        # __PYVENV_LAUNCHER__ tells that interpreter which virtual environment to use.
+        # __PYVENV_LAUNCHER__ tells the real interpreter which virtual environment to use.
         real_python = getattr(sys, "_base_executable", sys.executable)
         if command[0] == sys.executable != real_python:  # as `multiprocessing` does (bpo-35797)
             variables["__PYVENV_LAUNCHER__"] = sys.executable
@@ -154,7 +152,7 @@ def fork() -> int:
     else:
         pid = os.fork()
         if not pid:
-            os.setsid()  # the child leads a new session and process group, as in `start`
+            os.setsid()  # as in `popen_arguments`
         return pid
 
 
@@ -316,9 +314,7 @@ class ProcessTree:
     def __init__(self, pid: int) -> None:
         """Take charge of the child `pid`. Raises OSError.
 
-        On POSIX, the tree is the child's process group, and nothing needs to be done. On Windows,
-        the child was started suspended. It is put into a new job object, and only then resumed.
-        There, all processes of the tree are killed when this object is garbage collected.
+        On Windows, all processes of the tree are killed when this object is garbage collected.
         """
         self._pid = pid
         if sys.platform == "win32":
@@ -356,8 +352,6 @@ def lower_priority(pid: int, nice: int) -> None:
         import psutil
 
         try:
-            # `psutil.Process()` is this process. The other process must not get a higher priority
-            # than this one has.
             if nice >= MIN_IDLE_NICE or psutil.Process().nice() == psutil.IDLE_PRIORITY_CLASS:
                 psutil.Process(pid).nice(psutil.IDLE_PRIORITY_CLASS)
             else:
@@ -392,9 +386,7 @@ def exit_reason(code: int) -> str:
 
 
 def may_have_lacked_memory(code: int) -> bool:
-    """Check whether a child's `returncode` could mean that the system has killed it for lack of
-    memory.
-    """
+    """Check whether a `returncode` may mean that the system killed a child for lack of memory."""
     if sys.platform == "win32":
         return code in WINDOWS_NO_MEMORY
     else:
@@ -411,9 +403,11 @@ def shell_exit_code(code: int) -> int:
 if sys.platform == "win32":
 
     def _creation_flags(kind: Kind, *, is_redirected: bool) -> int:
-        """Choose a child's console. With CREATE_NO_WINDOW, the child has a hidden console that its
-        own children share, and it cannot write to this process's console. Without any console, each
-        of its children would open a window.
+        """Choose a child's console and process group.
+
+        CREATE_NO_WINDOW gives the child a hidden console, which its own children share. Without any
+        console, each of them would open a window. But such a child cannot write to this process's
+        console, so the flag is left out if it needs to.
         """
         import ctypes
 
@@ -476,7 +470,6 @@ if sys.platform == "win32":
 else:
 
     def _signal_group(leader: int, number: int) -> None:
-        """Send the signal `number` to the process group that the process `leader` leads."""
         # macOS refuses a signal to a group in which only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(leader, number)

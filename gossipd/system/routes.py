@@ -23,9 +23,7 @@ INDIRECT = 4  # the type of a route through a router
 
 
 def default_router() -> str:
-    """Return the IPv4 address of the default router; '' if there is no router, or it is not
-    known.
-    """
+    """Return the router's address; '' if there is none, or it is not known."""
     try:
         if sys.platform == "win32":
             import ctypes

@@ -88,13 +88,11 @@ def command(purpose: str, *paths: Path) -> str:
 
 
 def quote_windows(word: str) -> str:
-    """Quote a word for Windows."""
-    # A word of harmless characters needs no quotes.
+    """Quote a word for PowerShell, in a form that starts no command in cmd.exe either."""
     if re.fullmatch(r"[\w+=:./\\-]+", word):
         return word
     # Double the backslashes before a quote, also before the closing one, or they would escape it.
     word = re.sub(r'(\\+)(?="|\Z)', r"\1\1", word)
-    # Put a backtick before each character that PowerShell would interpret.
     word = re.sub(_ACTIVE, r"`\g<0>", word)
     word = word.replace('"', '""')  # with \", both shells would see the end of the quotation
     return f'"{word}"'
@@ -104,13 +102,12 @@ def split_windows(line: str) -> list[str]:
     """Split by the rules of Microsoft's C runtime, and undo the backticks of `quote_windows`."""
     words = []
     word: str | None = None  # the current word; None between words, as "" is a valid word
-    is_quoted = False  # whether the position is inside double quotes
+    is_quoted = False
     position = 0
     while match := _WINDOWS_TOKEN.match(line, position):
         text = match[0]
         position = match.end()
         is_before_quote = line.startswith('"', position)
-        # White space outside quotes ends the word.
         if text in " \t\r\n" and not is_quoted:
             if word is not None:
                 words.append(word)

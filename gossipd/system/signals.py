@@ -70,8 +70,8 @@ def fail_reads_in_background() -> None:
 
 
 def run_until_output_closes(program: Callable[[], int]) -> int:
-    """Call `program`, and return its exit code. If the reader of standard output goes away, as `|
-    head` does, end without an error message.
+    """Call `program`, and return its exit code. If a reader of standard output, such as `head`,
+    goes away, end without an error message.
     """
     try:
         try:
@@ -83,9 +83,9 @@ def run_until_output_closes(program: Callable[[], int]) -> int:
             raise
     if sys.platform == "win32":  # else Python's last flush would fail too
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-    # End by SIGPIPE, as other programs do. Python ignores that signal by default, because a closed
-    # network connection causes it too.
     else:
+        # End by SIGPIPE, as other programs do. Python ignores that signal by default, because a
+        # closed network connection causes it too.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         signal.raise_signal(signal.SIGPIPE)
     return CLOSED_OUTPUT

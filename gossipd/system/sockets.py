@@ -20,8 +20,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-# With this setting, Linux resets a connection's congestion window after each idle period. Each
-# network namespace has its own value.
+# Unless this setting is 0, Linux resets a connection's congestion window after each idle period.
+# Each network namespace has its own value.
 RESTART_SETTING = "net.ipv4.tcp_slow_start_after_idle"
 RESTART_FILE = Path("/proc/sys", *RESTART_SETTING.split("."))
 # The congestion controls that Linux uses by default.
@@ -49,14 +49,10 @@ class Socket(Protocol):
 class TcpState(NamedTuple):
     """What the kernel knows of a connection (tcp(7))."""
 
-    # Keep-alive or window probes that the other side has not answered.
-    unanswered_probes: int
-    # The time since data was last sent.
-    since_sent_s: float
-    # The time since the last acknowledgement arrived.
-    since_answer_s: float
-    # The smoothed round-trip time.
-    round_trip_s: float
+    unanswered_probes: int  # keep-alive or window probes
+    since_sent_s: float  # since data was last sent
+    since_answer_s: float  # since the last acknowledgement arrived
+    round_trip_s: float  # smoothed
     min_round_trip_s: float  # the smallest so far, so delayed acknowledgements do not raise it
 
 
@@ -110,7 +106,6 @@ def _check_overlapping_addresses(bound: socket.socket) -> None:
 
 
 def _own_hosts(family: int) -> list[str]:
-    """List this machine's addresses of one family."""
     import psutil
 
     addresses = itertools.chain.from_iterable(psutil.net_if_addrs().values())
@@ -125,9 +120,7 @@ def is_port_taken(error: OSError) -> bool:
 
 
 def share_port(connection: Socket) -> None:
-    """Allow several sockets to connect from the same local port. Call this for each of these
-    sockets.
-    """
+    """Allow several sockets to connect from the same local port. Call this for each of them."""
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if sys.platform == "darwin":

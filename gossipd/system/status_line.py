@@ -57,8 +57,8 @@ class StatusLine:
         with self._lock:
             if (size := self._size()) is None:
                 return
-            # Let only the rows above the last scroll. Then go to the last row, reset the colours,
-            # and replace its text.
+            # `region` lets only the rows above the last one scroll. `row` goes to the last row,
+            # resets the colours, and replaces its text.
             region = f"\x1b[1;{size.lines - 1}r"
             row = f"\x1b[{size.lines};1H\x1b[m{ERASE_ROW}{_cut(text, size.columns - 1)}"
             sequence = f"{SCROLL_ALL}{MAKE_ROOM}{SAVE_CURSOR}{region}{row}{RESTORE_CURSOR}"

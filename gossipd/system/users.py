@@ -14,8 +14,8 @@ from pathlib import Path
 
 from gossipd.system.sockets import Socket
 
-# Linux's tables of TCP connections, each with the bytes that precede an IPv4 address in it. A
-# program can also connect to 127.0.0.1 from an IPv6 socket (RFC 4291, section 2.5.5.2).
+# Linux's tables of TCP connections, each with its prefix for an IPv4 address. A program can connect
+# to 127.0.0.1 from an IPv6 socket too, as ::ffff:127.0.0.1 (RFC 4291, section 2.5.5.2).
 TABLES = {Path("/proc/net/tcp"): b"", Path("/proc/net/tcp6"): bytes(10) + b"\xff\xff"}
 # Columns of these tables (proc(5)).
 LOCAL_FIELD = 1

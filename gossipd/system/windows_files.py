@@ -86,9 +86,7 @@ def make_private(path: Path) -> None:
 
 
 def protect(path: Path) -> None:
-    """Set the private ACL on this file or folder only, without walking through a folder's contents.
-    The ACL inherits nothing from the parent folder.
-    """
+    """Like `make_private`, but do not pass the ACL on to a folder's contents."""
     descriptor = _private_descriptor(is_folder=path.is_dir())
     with _os_errors(path):
         win32security.SetFileSecurity(
@@ -152,9 +150,7 @@ def sync_folder(folder: Path) -> None:
 
 
 def changed_ns(path: Path) -> int:
-    """Return NTFS's time of a file's last change, in Unix nanoseconds. On FAT, the result is
-    negative.
-    """
+    """Return NTFS's time of a file's last change, in Unix nanoseconds; negative on FAT."""
     with _os_errors(path):
         handle = win32file.CreateFile(
             str(path), 0, SHARE_ALL, None, win32file.OPEN_EXISTING, 0, None
@@ -165,7 +161,7 @@ def changed_ns(path: Path) -> int:
 
 
 def lock(descriptor: int, *, shared: bool, wait: bool) -> None:
-    """Lock an open file. Raises BlockingIOError if that would have to wait."""
+    """Lock an open file. Without `wait`, raises BlockingIOError if it is locked already."""
     flags = 0 if shared else win32con.LOCKFILE_EXCLUSIVE_LOCK
     if not wait:
         flags |= win32con.LOCKFILE_FAIL_IMMEDIATELY
