@@ -5,7 +5,7 @@ methods of `Task`, and never compares a task's name. `scoring` computes a model'
 its accuracy, and those in `metrics`. `gossipctl` and the daemon import this package too, so PyTorch
 is imported only inside the methods that compute.
 
-- A *truth* is a record's target as the user sees it, like a model's answer.
+- A *truth* is a record's target as the user sees it, such as a class's name.
 - Of two classes, sensitivity and a threshold refer to the event.
 - A survival model's *score* is its output: the logarithm of a record's hazard, up to a constant.
 - `groups` are always groups of records, and `least` is the threshold for small cells.
@@ -22,8 +22,7 @@ from gossipd.tasks.task import Task
 
 __all__ = ["DEFAULT", "TASKS", "Task", "task_named"]
 
-# If several tasks can predict a table's columns, a job without `data.target` gets the first of
-# these tasks.
+# A job without `data.target` gets the first task that can predict its table's columns.
 TASKS: dict[str, Task] = {
     task.name: task
     for task in (Classification(), Regression(), Amounts(), MultiLabel(), Survival())

@@ -1,14 +1,15 @@
 """The task `amount`: each record has k numbers that are never negative, such as counts and costs.
 
-Theory of operation. The network's raw output is converted to the answer, the predicted amount.
-Below KNEE, this is Poisson regression: the answer is exponential in the output, and the loss is
-Poisson's deviance. From KNEE on, it is least squares: the answer is linear in the output. An
-exponential everywhere would give huge answers for unusual records, and would fit sums badly.
+Theory of operation. The model's output gives the answer, the predicted amount:
+- an output below 0 gives KNEE·exp(output / KNEE), and the loss is Poisson's deviance;
+- an output from 0 on gives KNEE + output, and the loss is the squared error.
 
-The loss is the deviance of the quasi-likelihood with the variance min(answer / KNEE, 1). Its
-derivative with respect to the output is 2 × (answer − y). So the loss is convex, and the best
-answer is the mean. Its curvature is at most that of the squared error, so this task uses the same
-learning rate and weight penalty as regression.
+An exponential everywhere would give huge answers for unusual records, and would fit sums badly.
+
+The two losses join smoothly: together they are the deviance of the quasi-likelihood with the
+variance min(answer / KNEE, 1). Its derivative with respect to the output is 2 × (answer − y)
+everywhere. So the loss is convex, and the best answer is the mean. Its curvature is at most that of
+the squared error, so this task uses the same learning rate and weight penalty as regression.
 """
 
 from __future__ import annotations
@@ -32,38 +33,35 @@ TINY = 1e-30  # stands for an answer of 0, which no finite output gives
 
 class Amounts(Regression):
     """The targets y are float32 [n, k], and at least 0. A table's column is scaled as number /
-    spread, where `spread` is the job's estimate of its standard deviation.
+    spread, where `spread` is the job's estimate of its standard deviation. `Task` documents the
+    methods.
     """
 
     name = "amount"
     title = "regression of counts or amounts"
     predicts = "one or more numbers that are never negative"
     loss_name = "deviance (Poisson's near zero, squared error above)"
-    several_columns = "all have never_negative"  # completes "… can be predicted if …"
+    several_columns = "all have never_negative"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         """Accept any number of predicted columns, if all have the setting `never_negative`."""
         return set(kinds) == {"amount"}
 
     def targets(self, y: Tensor) -> Tensor:
-        """Check a data source's targets, and return them as float32 [n, k]."""
         y = super().targets(y)
         if (y < 0).any():
             raise ValueError('y has negative numbers; correct them, or set data.target = "value"')
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """Return each record's deviance, averaged over its k amounts. It is 0 if the answers equal
-        y.
-        """
+        """Return each record's deviance, averaged over its k amounts; 0 if the answers equal y."""
         negative_part = outputs.clamp(max=0)
         positive_part = outputs.relu()
         y_to_knee = y.clamp(max=KNEE)
-        # An output of 0 gives the answer KNEE. So the negative part of an output goes into the
-        # Poisson term, and the positive part into the squared error. If the output is positive and
-        # y ≥ KNEE, `poisson` is 0 and `squared` is (answer − y)². If the output is negative and
-        # y ≤ KNEE, `squared` is 0 and `poisson` is KNEE·(answer − y + y·log(y / answer)). If the
-        # answer and y lie on different sides of KNEE, both terms contribute.
+        # The deviance has one term for each side of KNEE:
+        # - if the answer and y are both above, `poisson` is 0 and `squared` is (answer − y)²;
+        # - if both are below, `squared` is 0 and `poisson` is KNEE·(answer − y + y·log(y/answer));
+        # - if they lie on different sides, both terms contribute.
         poisson = (
             KNEE * (_amounts(negative_part) - y_to_knee + y_to_knee.xlogy(y_to_knee / KNEE))
             - y * negative_part
@@ -78,7 +76,7 @@ class Amounts(Regression):
         return super().for_metrics(_amounts(outputs), y, scoring)
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """Return the best output that ignores the inputs: the one whose answer is the mean."""
+        """Return the output whose answer is the mean."""
         return _outputs(y.mean(0))
 
     def error_in_unit(self, loss: float, spread: float) -> None:
@@ -96,15 +94,12 @@ class Amounts(Regression):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        """Return outputs and targets for the metrics of `gossipctl predict`, for amounts in the
-        columns' units. They are turned back into outputs, because `for_metrics` expects these.
-        """
+        """Turn the predicted amounts back into outputs, because `for_metrics` expects these."""
         predicted, targets = super().compared(outputs, answers, truths)
         return _outputs(predicted), targets
 
 
 def _amounts(outputs: Tensor) -> Tensor:
-    """Convert raw outputs to amounts: KNEE·exp(output / KNEE) below 0, and KNEE + output above."""
     return KNEE * (outputs.clamp(max=0) / KNEE).exp() + outputs.relu()
 
 

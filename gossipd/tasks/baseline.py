@@ -1,8 +1,8 @@
 """Estimates a survival model's baseline hazard, which turns scores into ratios and risks.
 
-Cox's loss does not determine how frequent the event is. So each site estimates the baseline from
-its own training records when it exports a model. The exported file may leave the site, so it must
-not reveal single patients:
+Cox's loss only compares records with each other, so the model does not know how frequent the event
+is. So each site estimates the baseline from its own training records when it exports a model. The
+exported file may leave the site, so it must not reveal single patients:
 - the times are round numbers, never the times of records, and the hazards are rounded;
 - between two successive times, at least `least` patients had the event, and at least `least`
   patients were followed up to the last time. A group of records counts as one patient.
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 MAX_TIMES = 4  # if more times qualify, the latest are kept
-MIN_EVENTS = 5  # the minimum for `least` when counting events, whatever the site allows
+MIN_EVENTS = 5  # a lower `least` is raised to this for the choice of the times
 USUAL_TIMES = {
     "days": (7, 30, 90, 180, 365, 730, 1095, 1825, 3650, 7300),
     "weeks": (1, 4, 12, 26, 52, 104, 156, 260, 520),

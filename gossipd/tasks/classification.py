@@ -31,8 +31,8 @@ class Classification(Task):
     main_metric = "accuracy"
     has_classes = True
     gives_probabilities = True
-    # Twice the default weight penalty. The difference between two logits is shared by two rows of
-    # weights, which halves its penalty.
+    # Twice the default. Only the difference w between two classes' weights matters. The model
+    # stores it as w/2 and −w/2, whose squares sum to only half of w².
     drafted_penalty = 40.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
@@ -40,7 +40,6 @@ class Classification(Task):
         return len(kinds) == 1 and kinds[0] not in ("number", "amount")
 
     def targets(self, y: Tensor) -> Tensor:
-        """Check that y has class numbers from 0, and convert them to int64. Raises ValueError."""
         if y.ndim != 1:
             raise ValueError(f"y must be [n] class numbers, not {tuple(y.shape)}")
         are_integers = y.isfinite().all() and y.equal(y.round() if y.is_floating_point() else y)
@@ -58,9 +57,7 @@ class Classification(Task):
         return y
 
     def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
-        """Return the number of classes, which is the number of the model's outputs. The job's class
-        `names` decide it, or else the highest label. Raises ValueError.
-        """
+        """Count the job's class `names`, or else the classes up to the highest label."""
         classes = int(max(y.max(), y_test.max())) + 1
         if max(classes, len(names)) < 2:  # an owner may have only one of the job's classes
             raise ValueError("all labels are 0; at least two classes are needed")
@@ -72,11 +69,9 @@ class Classification(Task):
         return len(names) or classes
 
     def strata(self, y: Tensor) -> Tensor:
-        """Group the records by class, so that the same fraction of each class is held out."""
         return y
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """Return each record's cross-entropy. PyTorch expects the classes in dimension 1."""
         from torch.nn import functional
 
         return functional.cross_entropy(outputs.movedim(-1, 1), y, reduction="none")
@@ -88,11 +83,9 @@ class Classification(Task):
         return functional.cross_entropy(outputs, y, reduction=reduction)
 
     def correct(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """Return for each record whether its largest logit is that of its class."""
         return outputs.argmax(-1) == y
 
     def main_figure(self, width: int) -> str:
-        """Name the metric that matters most for a model with `width` classes."""
         return "auroc" if width == 2 else "accuracy"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
@@ -108,9 +101,6 @@ class Classification(Task):
         return (counts / counts.sum()).log()
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
-        """Return scores and targets whose columns correlate if the model has learnt something.
-        `gossipd.tasks.lead` tests that correlation.
-        """
         # Two classes give one column: the log odds of class 1, against the label.
         if outputs.shape[1] == 2:
             return outputs[:, 1:] - outputs[:, :1], y[:, None]
@@ -126,14 +116,9 @@ class Classification(Task):
         return classes
 
     def decisions(self, answers: Answers, scoring: Scoring) -> list[str]:
-        """Return the name of each record's predicted class.
-
-        `answers` has the records' probabilities by class name.
-        """
         import torch
 
         names = [*answers]
-        # Choose the most probable class, unless there are two classes and a special threshold.
         if len(names) != 2 or scoring.threshold == 0.5:
             chosen = torch.stack([*answers.values()], 1).argmax(1)
         else:
@@ -148,7 +133,6 @@ class Classification(Task):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor] | None:
-        """Return the outputs, and the `truths` as class numbers, for the metrics."""
         numbers = {name: number for number, name in enumerate(answers)}
         if not numbers.keys() >= set(truths):  # a class that the model does not have
             return None
@@ -157,8 +141,5 @@ class Classification(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """Count the records whose predicted class is the true one.
-
-        The empty name in the key says that the count is about whole records.
-        """
+        """Count the records whose predicted class is the true one."""
         return {("", "accuracy"): sum(map(operator.eq, self.decisions(answers, scoring), truths))}

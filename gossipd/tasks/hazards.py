@@ -26,9 +26,8 @@ def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     """Sort the records from the latest time to the earliest. At equal times, censored records come
     before events. So the records at risk for an event are a prefix of this order.
 
-    Returns three tensors [..., b]. The first is the sort order. A *tie* is a series of records
-    with the same time and event. For each sorted record, the second tensor has the start of its
-    tie, and the third has the end (exclusive).
+    A *tie* is a series of records with the same time and event. Returns three tensors [..., b]: the
+    sort order, and for each sorted record the start and the end (exclusive) of its tie.
     """
     # Build one integer key from time and event. Non-negative floats have the same order as their
     # bits. Adding 0.0 turns −0.0 into 0.0, and all negative times get the same key.
@@ -41,8 +40,9 @@ def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
     """Return each record's term of the negative log partial likelihood (Cox, 1972), with Efron's
     (1977) rule for ties. The shape is [..., b], and each row of b records is one batch.
 
-    A censored record's term is 0. A censored record with a negative time is never at risk, so it
-    can pad a batch.
+    The hazard of a record is exp(score). Without ties, an event's term is log(the summed hazards of
+    the records at risk) − its score. A censored record's term is 0. A censored record with a
+    negative time is never at risk, so it can pad a batch.
     """
     order, first, end = _latest_first(time, event)
     ordered = score.gather(-1, order)
@@ -51,7 +51,7 @@ def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
     # The log of the summed hazards of the records at risk, with and without the tied events.
     with_tied, without_tied = (sums.gather(-1, (at - 1).clamp_min(0)) for at in (end, first))
     # Efron's rule: for the j-th of d tied events (from 0), j/d of the tied events' total hazard is
-    # removed from the hazard at risk.
+    # removed from the hazard at risk. That total is the fraction 1 − `untied_fraction` of it.
     removed_fraction = (torch.arange(score.shape[-1], device=score.device) - first) / (end - first)
     untied_fraction = torch.where(first > 0, (without_tied - with_tied).exp(), 0.0)
     terms = with_tied + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
@@ -109,9 +109,10 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
     """For each i, count how many of `ranks[:ends[i]]` are below `values[i]`. An equal rank counts
     half.
 
-    This uses a wavelet matrix (Claude, Navarro & Ordóñez, 2015). The ranks are partitioned by one
-    bit after the other, from the highest bit. For each query, the range from `starts` to `ends`
-    holds the ranks whose bits so far equal the bits of its value.
+    This uses a wavelet matrix (Claude, Navarro & Ordóñez, 2015), which answers all queries i in one
+    pass for each bit, from the highest bit. A rank is below a value if, at the first bit in which
+    they differ, the rank has the 0. For each query, the range from `starts` to `ends` holds the
+    ranks that do not differ from its value yet.
     """
     starts = numpy.zeros_like(ends)
     lower = numpy.zeros(len(ends))
@@ -119,11 +120,10 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
         is_zero = (ranks >> bit) & 1 == 0
         has_one = (values >> bit) & 1 == 1
         zeros = numpy.concatenate([[0], is_zero.cumsum()])  # how many 0s precede each index
-        # If a value has a 1 in this bit, the ranks in its range that have a 0 are lower.
         lower += (zeros[ends] - zeros[starts]) * has_one
-        # Move the ranks with a 0 to the front, keeping their order. Each range follows the ranks
-        # that have its value's bit. Index `at` becomes the number of 0s before it, or, among the
-        # 1s, the number of all 0s plus that of the 1s before it.
+        # The ranks with a 0 move to the front, and both kinds keep their order. So the ranks of a
+        # range that have its value's bit stay adjacent, and are its next range. Among the 0s, index
+        # `at` moves to `zeros[at]`. Among the 1s, it moves behind all 0s, plus the 1s before it.
         starts, ends = (
             numpy.where(has_one, zeros[-1] + at - zeros[at], zeros[at]) for at in (starts, ends)
         )

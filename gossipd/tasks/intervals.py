@@ -2,9 +2,7 @@
 
 The groups of held-out records are divided at random into *blocks*. The figure is computed again
 without each block in turn: the delete-a-group jackknife (Kott, J. Official Statistics 17, 2001). So
-a figure need not be a mean over records, and the records of a group need not be independent. With
-many records, the figure is computed on each block alone instead, which gives the same estimate in
-one pass over the data.
+a figure need not be a mean over records, and the records of a group need not be independent.
 
 A block's *shift* is its contribution to the figure's error: the squares of all shifts sum to the
 figure's variance. A *margin* is the distance from the figure to one end of its interval.
@@ -36,8 +34,7 @@ if TYPE_CHECKING:
 # A function that computes figures by name from outputs [n, k] and targets. It leaves out a figure
 # that is not defined for these records.
 Measure = Callable[["Tensor", "Tensor"], Mapping[str, float]]
-# The lowest and the highest value that a figure can have. The type also serves for the two ends of
-# an interval, and for its two margins.
+# A lower and an upper number: a figure's possible range, an interval's ends, or its margins.
 Bounds = tuple[float, float]
 SHARE: Bounds = (0.0, 1.0)  # of a proportion
 POSITIVE: Bounds = (0.0, math.inf)
@@ -152,7 +149,7 @@ class Blocks:
         generator = torch.Generator().manual_seed(0)
         # For each record, the position of its group in a random order. That decides its block.
         self._group_position = torch.randperm(self.groups, generator=generator)[group]
-        # Encode each (class, group) as one integer, to count each group once for each class.
+        # Each distinct (class, group), encoded as one integer.
         pairs = torch.unique(classes * self.groups + group)
         class_numbers, counts = torch.unique(pairs // self.groups, return_counts=True)
         # For each class, the number of groups with a record of that class.
@@ -170,8 +167,7 @@ class Blocks:
         has_mistakes = self._has_mistakes(figures_on_all.get("accuracy"))
         spreads = {}
         for name, value in figures_on_all.items():
-            # A figure depends on a class if it is undefined without that class. Its sample size is
-            # then that class's numbers of groups and records, and otherwise those of all records.
+            # A figure that depends on a class has only that class's sample size.
             class_sizes = (
                 sizes
                 for sizes, defined_without in class_dependencies
@@ -194,8 +190,8 @@ class Blocks:
         return spreads
 
     def _groups_of_rare_class(self, outputs: Tensor) -> float:
-        """With two classes, count the groups of the rarer one; otherwise return infinity. The loss
-        comes mostly from that class, so it counts even if no record here has it.
+        """With two classes, count the groups of the rarer one, which may be 0. It matters because
+        the loss comes mostly from that class. Otherwise return infinity.
         """
         has_two_classes = outputs.shape[1:] == (2,) and not self._y.is_floating_point()
         if not has_two_classes:
@@ -203,7 +199,6 @@ class Blocks:
         return min(self._groups_by_class.get(number, 0) for number in (0, 1))
 
     def _has_mistakes(self, accuracy: float | None) -> bool:
-        """Compute `Spread.has_mistakes`. `accuracy` is None for a task that has none."""
         if accuracy is None:
             return True
         mistakes = (1 - accuracy) * self._y.numel()
@@ -220,7 +215,7 @@ class Blocks:
         if count < 2:
             return {name: [math.nan] for name in whole}
         # The jackknife makes one pass over nearly all records for each block. With many records,
-        # measure each block alone instead, if every block has enough groups of each class.
+        # measuring each block alone gives the same estimate in a single pass.
         each_alone = is_many and min(self._groups_by_class.values()) >= MIN_IN_BLOCK * count
         block = self._group_position % count
         block_figures = []
@@ -228,11 +223,11 @@ class Blocks:
             chosen = (block == number if each_alone else block != number).nonzero().flatten()
             block_figures.append(measure(outputs[chosen], self._y[chosen]))
         # The factor makes the squared shifts sum to the variance: of a mean of independent blocks,
-        # or by the jackknife's formula.
+        # or by the jackknife's formula. The jackknife's is negative, because leaving out a block
+        # with high values lowers the figure.
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
         shifts = {}
         for name, value in whole.items():
-            # A shift is the block's deviation from the mean of all blocks, times `scale`.
             changes = [figures.get(name, math.nan) - value for figures in block_figures]
             known = [change for change in changes if math.isfinite(change)]
             mean = math.fsum(known) / max(1, len(known))
@@ -242,9 +237,8 @@ class Blocks:
     def _class_dependencies(
         self, measure: Measure, outputs: Tensor
     ) -> Iterator[tuple[tuple[int, int], Mapping[str, float]]]:
-        """Find out which figures depend on one class. For the rarest and the most common class,
-        yield its numbers of groups and records, and the figures that are still defined without that
-        class.
+        """For the rarest and the most common class, yield its numbers of groups and records, and
+        the figures that are defined without it. All other figures *depend* on that class.
         """
         by_size = sorted(self._groups_by_class, key=self._groups_by_class.__getitem__)
         for number in (by_size[0], by_size[-1]) if len(by_size) > 1 else ():
@@ -267,17 +261,15 @@ def estimate(spread: Spread, bounds: Bounds) -> Estimate:
 def interval(
     value: float, moments: Moments, bounds: Bounds, *, groups: int, records: int
 ) -> Bounds:
-    """Return the ends of a figure's interval. `groups` and `records` are the numbers on which the
-    figure depends.
-    """
+    """Return the ends of a figure's interval. `groups` and `records` are as in `Spread`."""
     lowest, highest = bounds
     if bounds == SHARE:
         low, high = _proportion_interval(value, moments, groups, records)
     else:
         below, above = _margins(moments)
-        # Near a bound, the error of a figure grows with its distance from the bound (`room`). So
-        # the margin towards the bound is taken on a logarithmic scale: it becomes room · (1 −
-        # exp(−margin / room)), which never crosses the bound. The other margin is widened.
+        # A figure such as a loss has a bound, and its error is about proportional to its distance
+        # from that bound (`room`). So the margin towards the bound is taken on a logarithmic scale:
+        # room · (1 − exp(−margin / room)), which never crosses the bound.
         if 0 < (room := value - lowest) < math.inf:
             below = -room * math.expm1(-below / room)
             above = _widened_margin(above, room, moments)
@@ -318,7 +310,6 @@ def difference(spread: Spread, other: Spread, bounds: Bounds) -> Estimate:
 
 
 def _holds(spread: Spread, bounds: Bounds) -> bool:
-    """Whether the records suffice to trust an interval (see MIN_GROUPS and MIN_MISTAKES)."""
     return spread.is_enough and (spread.has_mistakes or bounds == SHARE)
 
 

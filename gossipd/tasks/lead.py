@@ -30,7 +30,6 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     if not seen.outputs.isfinite().all():
         return 0.0
     groups = None if seen.groups is None else seen.groups.numpy()
-    # `paired` gives scores and targets, both [n, m], whose columns should correlate.
     if (paired := task.paired(seen.outputs, seen.y)) is None:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
         return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
@@ -39,8 +38,9 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     # knows which records are censored early.
     targets = paired[1].numpy().T if task.has_events else _centred_ranks(paired[1].numpy())
     products = (scores * targets).sum(0)
-    # The variance of the sum over all permutations of the records. It is exact for one column, and
-    # assumes independent columns otherwise.
+    # Without a relation, every pairing of scores and targets is equally likely. This is the
+    # variance of the summed products over these pairings. It is exact for one column, and assumes
+    # independent columns otherwise.
     variance = float((scores**2).sum(1) @ (targets**2).sum(1)) / max(1, len(seen) - 1)
     # If records or columns may depend on each other, also estimate the variance from the data, and
     # use the larger value.

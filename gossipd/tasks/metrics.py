@@ -49,9 +49,7 @@ class Metric(NamedTuple):
     decides: bool = False
     """Whether the metric judges yes/no decisions, and so depends on the threshold."""
     needs_event: bool = False
-    """Whether the metric needs a positive class. It is then left out if there are more than two
-    classes.
-    """
+    """Whether the metric needs an event, and so is left out with more than two classes."""
     bounds: Bounds | None = ANY
     """The metric's lowest and highest possible value. None for a metric that is biased on few
     records, and therefore gets no confidence interval.
@@ -134,7 +132,7 @@ def shown(name: str, value: float, unit: str = "") -> str:
 
 
 def risks(outputs: Tensor, y: Tensor) -> Risks:
-    """Convert logits and targets to a `Risks`, which computes the metrics of classification."""
+    """Call `Risks.of`, which the metrics of classification share."""
     from gossipd.tasks.risks import Risks  # imported here: the daemon loads no numpy
 
     return Risks.of(outputs, y)
@@ -196,16 +194,14 @@ def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
 
 @metric("class", "labels", larger_is_better=True, title="macro F1", decides=True, bounds=SHARE)
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
-    """The mean F1 score of the classes or labels that the records have or the model names."""
+    """The mean F1 score of the classes or labels that the records have or the model predicts."""
     answers = risks(outputs, y)
     has_two_classes = not answers.are_classes and y.ndim <= 1
     return _of_both(answers.f1) if has_two_classes else answers.f1(of_events=True)
 
 
 def _of_both(figure: Callable[..., float]) -> float:
-    """Average a figure over the positive and the negative class, leaving out a class for which it
-    is NaN.
-    """
+    """Average a figure over the events and the non-events, leaving out NaN."""
     values = [figure(of_events=True), figure(of_events=False)]
     known = [value for value in values if not math.isnan(value)]
     return sum(known) / len(known) if known else math.nan

@@ -29,14 +29,12 @@ class MultiLabel(Task):
     loss_name = "binary cross-entropy"
     main_metric = "accuracy"
     gives_probabilities = True
-    several_columns = "all are yes/no"  # completes "several columns can be predicted if …"
+    several_columns = "all are yes/no"
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Accept two or more predicted columns of a table, if all are of the kind yes/no."""
         return len(kinds) > 1 and set(kinds) == {"yes/no"}
 
     def targets(self, y: Tensor) -> Tensor:
-        """Check a data source's targets, and return them as float32 [n, k]."""
         y = super().targets(y)
         if not ((y == 0) | (y == 1)).all():
             raise ValueError(f'y must be 0 or 1 for each label with data.target = "{self.name}"')
@@ -52,7 +50,6 @@ class MultiLabel(Task):
         return ((outputs > 0) == (y > 0.5)).float().mean(-1)
 
     def main_figure(self, width: int) -> str:
-        """Name the metric that matters most."""
         return "auroc"
 
     def constant(self, y: Tensor, width: int) -> Tensor:
@@ -70,22 +67,18 @@ class MultiLabel(Task):
         return [[*compress(answers, row)] for row in zip(*applies, strict=True)]
 
     def truth_text(self, truth: Mapping[str, float]) -> str:
-        """List a record's true labels, for `gossipctl predict`."""
         return ", ".join(name for name, value in truth.items() if value > 0) or "none"
 
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        """Return logits and targets [n, k] for the metrics of `gossipctl predict`."""
         rows = [[truth[name] > 0 for name in answers] for truth in truths]
         return outputs, outputs.new_tensor(rows)
 
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """Count for each label the records for which it is decided rightly, for `gossipctl
-        predict`. `answers` has each label's probabilities, [n], by the label's name.
-        """
+        """Count for each label the records for which it is decided correctly."""
         sums = {}
         for name in truths[0]:
             decided = answers[name] > scoring.threshold

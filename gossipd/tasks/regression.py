@@ -27,12 +27,11 @@ class Regression(Task):
     title = "regression"
     predicts = "one or more numbers; mean squared error"
     loss_name = "mean squared error"
-    several_columns = "all are numbers"  # completes "several columns can be predicted if …"
+    several_columns = "all are numbers"
     drafted_rate = 0.02
     drafted_penalty = 160.0
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Accept any number of predicted columns, if all are numeric."""
         return set(kinds) == {"number"}
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
@@ -41,7 +40,6 @@ class Regression(Task):
         return functional.mse_loss(outputs, y, reduction="none").mean(-1)
 
     def main_figure(self, width: int) -> str:
-        """Name the metric that matters most: R²."""
         return "r2"
 
     def for_metrics(self, outputs: Tensor, y: Tensor, scoring: Scoring) -> tuple[Tensor, Tensor]:
@@ -52,7 +50,6 @@ class Regression(Task):
         return outputs * spreads, y * spreads
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """Return the constant answer: the mean."""
         return y.mean(0)
 
     def error_in_unit(self, loss: float, spread: float) -> tuple[str, float] | None:
@@ -70,9 +67,7 @@ class Regression(Task):
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        """Return predictions and targets [n, k] for the metrics of `gossipctl predict`. Both are in
-        the columns' units, so they come from the `answers` and not from the scaled `outputs`.
-        """
+        """Use the `answers` and not the scaled `outputs`: the truths are in the columns' units."""
         import torch
 
         predicted = torch.stack([*answers.values()], 1)
@@ -83,7 +78,7 @@ class Regression(Task):
     def agreement(
         self, answers: Answers, truths: Sequence[Any], scoring: Scoring
     ) -> dict[tuple[str, str], float]:
-        """Sum each column's absolute errors over the records, for `gossipctl predict`."""
+        """Sum each column's absolute errors over the records."""
         sums = {}
         for name in truths[0]:
             true_values = answers[name].new_tensor([truth[name] for truth in truths])

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from torch import Tensor
 
 BINS = 10  # of equal width, for calibration
-# The cache of `shared`: the `Risks` for each pair of outputs and targets.
+# The cache of `shared`, by outputs and targets.
 _KNOWN: ContextVar[dict[tuple[Tensor, Tensor], Risks] | None] = ContextVar("risks", default=None)
 
 
@@ -49,8 +49,8 @@ class Risks:
     probabilities: NDArray[Any]
     decided: NDArray[Any]
     """Whether the model decides for yes."""
-    # Whether the true answer is yes.
     truth: NDArray[Any]
+    """Whether the true answer is yes."""
     are_classes: bool
     """True for more than two classes, where exactly one question has the answer yes."""
 
@@ -84,7 +84,8 @@ class Risks:
         """Return the probability that an event scores higher than a non-event (Mann-Whitney). A tie
         counts half.
         """
-        # For each event, the two searches count the non-events below it, and those not above it.
+        # For each event, the two searches count the non-events below it, and those not above it. So
+        # their sum counts a lower one twice, and a tie once.
         return _mean(
             [
                 (others.searchsorted(events) + others.searchsorted(events, "right")).sum()

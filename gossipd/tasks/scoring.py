@@ -124,8 +124,6 @@ class Scoring:
         predicted = [
             column for _, column in sorted((columns or {}).items()) if column.get("predict")
         ]
-        # Classification needs the positive class, and survival needs nothing. The other tasks keep
-        # the scale and the unit of the predicted columns.
         if task.has_classes:
             number = event_of(classes, event)
             return cls(task, number, classes[number] if len(classes) == 2 else event)
@@ -179,13 +177,10 @@ class Scoring:
         task = self.task
         y = seen.y
         task_metrics = metrics_of(self.task, seen.width)
-        # In survival analysis, no figure is defined unless some record has had the event. There,
-        # `strata` is 1 for such a record, and 0 for a censored one.
+        # In survival analysis, no figure is defined without an event, whose stratum is 1.
         if task.has_events and not task.strata(y).any():
             return {}
-        # Figures that count decisions, such as the accuracy, depend on the threshold, and use the
-        # shifted outputs. The loss and the metrics of probabilities use the plain outputs. A
-        # metric's flag `decides` says to which kind it belongs.
+        # Only figures that count decisions, such as the accuracy, depend on the threshold.
         shifted_outputs = self._shifted_to_threshold(seen.outputs)
         plain_arguments = task.for_metrics(seen.outputs, y, self)
         shifted_arguments = (
@@ -194,7 +189,6 @@ class Scoring:
             else task.for_metrics(shifted_outputs, y, self)
         )
         figures: dict[str, Any] = {}
-        # Within `shared`, the metrics reuse each other's intermediate results.
         with shared():
             for name in names:
                 if name == "loss":
@@ -212,7 +206,6 @@ class Scoring:
 
     def _shifted_to_threshold(self, outputs: Tensor) -> Tensor:
         """Shift the logits so that the usual decision at 0.5 equals the decision at `threshold`."""
-        # No shift is needed at 0.5, unless the event is class 0: its ties are handled below.
         is_event_first = self.event == 0
         if self.threshold == 0.5 and not is_event_first:
             return outputs
@@ -220,8 +213,9 @@ class Scoring:
         # Subtract the threshold's logit, in place: from the event's column, or from all labels.
         event_logits = shifted[:, self.event] if self.task.has_classes else shifted
         event_logits -= math.log(self.threshold / (1 - self.threshold))
-        # A tie goes to the first class, as for the accuracy. If that class is the event, raise its
-        # logit by the smallest possible amount, so that it wins ties.
+        # If two logits are equal, the accuracy decides for class 0, but the metrics decide against
+        # the event. These disagree if class 0 is the event. So raise its logit by the smallest
+        # possible amount, which breaks the tie.
         if is_event_first:
             event_logits.nextafter_(event_logits.new_tensor(math.inf))
         return shifted

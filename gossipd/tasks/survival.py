@@ -40,15 +40,12 @@ class Survival(Task):
     several_columns = "one is a time and the other has `events` (gossipd init --time)"
 
     def __init__(self, baseline: Baseline | None = None) -> None:
-        # The baseline hazard from an exported model's file; None if there is none.
         self._baseline = baseline
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
-        """Accept exactly two predicted columns: a time, and whether the event happened."""
         return sorted(kinds) == ["event", "number"]
 
     def targets(self, y: Tensor) -> Tensor:
-        """Check that y has a time of at least 0, and an event of 0 or 1. Raises ValueError."""
         form = "y must be [n, 2]: the time, then 1 for an event or 0 for a censored record"
         if y.ndim != 2 or y.shape[1] != 2:
             raise ValueError(f"{form}; it is {tuple(y.shape)}")
@@ -63,13 +60,12 @@ class Survival(Task):
         return y
 
     def width(self, y: Tensor, y_test: Tensor, names: Sequence[str]) -> int:
-        """Return the number of the model's outputs, which is always one: the score."""
         if names:
             raise ValueError("a time to an event has no classes; leave data.classes out")
         return 1
 
     def strata(self, y: Tensor) -> Tensor:
-        """Separate events from censored records, so that the same fraction of each is held out."""
+        """Return 1 for an event, and 0 for a censored record."""
         return y[:, 1].long()
 
     def losses(self, outputs: Tensor, y: Tensor) -> Tensor:
@@ -81,28 +77,22 @@ class Survival(Task):
         return cox_losses(outputs[..., 0], *y.unbind(-1))
 
     def batch_losses(self, outputs: Tensor, y: Tensor, shares: Tensor) -> Tensor:
-        """Return the mean loss of each of several batches. `shares` has each record's weight: 1 /
-        the batch's length, or 0 for padding.
-        """
-        # Replace the padding by censored records with a negative time, which do not affect the
-        # loss.
+        # Padding becomes censored records with a negative time, which do not affect the loss.
         never_at_risk = y.new_tensor([-1.0, 0.0])
         return (self.losses(outputs, y.where(shares[..., None] > 0, never_at_risk)) * shares).sum(1)
 
     def misfits(self, outputs: Tensor, y: Tensor) -> Tensor:
-        """Measure how badly each record is fitted: the Poisson loss between the record's event (0
-        or 1) and the number of events that the model expects for it.
-        """
+        """Return the Poisson loss between each record's event (0 or 1) and the number of events
+        that the model expects for it, which is its cumulative hazard."""
         # With E expected events, the loss is E − event · log E.
         log_events = log_expected(outputs[:, 0], y)
         return (log_events.exp() - log_events.where(y[:, 1] > 0, 0.0)).float()
 
     def main_figure(self, width: int) -> str:
-        """Name the metric that matters most: the concordance index."""
         return "c_index"
 
     def constant(self, y: Tensor, width: int) -> Tensor:
-        """Return the best output that ignores the inputs. All constants are equally good."""
+        """Return 0, because all constant scores are equally good."""
         return y.new_zeros(width)
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor]:
@@ -114,12 +104,7 @@ class Survival(Task):
     def baseline(
         self, seen: Predictions, columns: Mapping[str, Mapping[str, Any]], least: int
     ) -> dict[str, Any] | None:
-        """Estimate the baseline hazard from the predictions `seen` on the training records, as JSON
-        for the exported file. Returns None if it cannot be estimated.
-
-        `columns` has the settings of the table's columns. For privacy, each number in the result
-        depends on at least `least` patients.
-        """
+        """Return the fields of a `Baseline`, or None if it cannot be estimated."""
         import torch
 
         # The unit of the times is that of the predicted column which is not the event.
@@ -134,7 +119,6 @@ class Survival(Task):
         return None if fitted is None else asdict(fitted)
 
     def with_baseline(self, table: Any) -> Task:
-        """Return a task whose answers use `table`, which is a result of `baseline` or None."""
         return self if table is None else Survival(Baseline.read(table))
 
     def answers(self, outputs: Tensor, columns: Sequence[Mapping[str, Any]]) -> Tensor:
@@ -144,23 +128,18 @@ class Survival(Task):
         import torch
 
         baseline = self._baseline or Baseline(0.0)
-        # The ratio compares a record with the site's mean score, `typical`. It scales the
-        # baseline's cumulative hazard at each time.
         ratio = (outputs.double() - baseline.typical).clamp(-MAX_SCORE, MAX_SCORE).exp()
         hazards = ratio * ratio.new_tensor([hazard for _, hazard in baseline.hazards])
         # The risk by a time is 1 − exp(−cumulative hazard).
         return torch.cat([ratio, -(-hazards).expm1()], 1)
 
     def answer_names(self, classes: Sequence[str], columns: Sequence[str]) -> Sequence[str]:
-        """Name the columns of `answers`."""
         return [RELATIVE] if self._baseline is None else [RATIO, *self._baseline.names()]
 
     def is_probability(self, answer: str) -> bool:
-        """Return whether the named answer is a risk. The other answers are ratios."""
         return answer not in (RATIO, RELATIVE)
 
     def meaning(self, answers: Sequence[str]) -> list[str]:
-        """Return lines that explain the named answers to the user."""
         if RELATIVE in answers:
             return [f"{RELATIVE}: only the ratio between two records has a meaning"]
         ratio = f"{RATIO}: against a typical training record of the site that exported the model"
@@ -169,18 +148,15 @@ class Survival(Task):
         return [ratio, "risk: of the event by that time, at that site, if nothing else comes first"]
 
     def truths(self, y: Tensor, names: Sequence[str]) -> list[Any]:
-        """Return each record's true time and event by name, for `gossipctl predict`."""
         return super().truths(y, ("time", "event"))
 
     def truth_text(self, truth: Mapping[str, float]) -> str:
-        """Put one of the `truths` in words, such as "event at 12" or "none until 30"."""
         time, event = truth.values()
         return f"{'event at' if event else 'none until'} {time:g}"
 
     def compared(
         self, outputs: Tensor, answers: Answers, truths: Sequence[Any]
     ) -> tuple[Tensor, Tensor]:
-        """Return the scores, and the `truths` as a tensor y, from which metrics are computed."""
         return outputs, outputs.new_tensor([[*truth.values()] for truth in truths])
 
 

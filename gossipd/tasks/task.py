@@ -32,13 +32,12 @@ class Task(ABC):
     loss_name: str
     """What a paper calls the loss."""
     main_metric: Literal["accuracy", "loss"] = "loss"
-    """The figure by which every release of gossipd can compare models. It is a mean over records.
-    "accuracy" needs the method `correct`. See also `main_figure`.
+    """The mean over records by which every release of gossipd can compare models. "accuracy" needs
+    the method `correct`. `main_figure` may prefer a metric, such as the AUROC.
     """
     has_classes = False
-    """Whether each record has exactly one class. Splitting data by class and flipping labels, in
-    simulations, need that.
-    """
+    """Whether each record has exactly one class. Simulations need that to split data by class, and
+    to flip labels."""
     gives_probabilities = False
     """Whether the answers are probabilities, so that exp(−loss) is the probability of the right
     answer.
@@ -54,9 +53,7 @@ class Task(ABC):
     drafted_rate: float | None = None
     """The learning rate that `gossipd init` writes; None for the default."""
     drafted_penalty = 20.0
-    """The weight penalty (`optimizer.penalty`) that `gossipd init` writes for one predicted
-    column.
-    """
+    """The `optimizer.penalty` that `gossipd init` writes for one predicted column."""
 
     def takes_columns(self, kinds: Sequence[str]) -> bool:
         """Check whether the task can predict table columns of these kinds, which are in the order

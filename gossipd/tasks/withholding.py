@@ -5,10 +5,9 @@ A figure that was computed from only a few records could reveal them, so it is w
 Rules kept here:
 - a group of records counts as one record;
 - for a figure that treats the classes separately (AUROC, sensitivity), the rarest class must have
-  enough records. This applies to every figure that is not known to be a mean over all records;
+  enough records. This applies to every figure outside MEANS_OVER_ALL;
 - for all figures of a survival task, there must be enough records with an event;
-- an unknown number of records counts as too small;
-- a threshold of 0 or 1 withholds nothing.
+- an unknown number of records counts as too small.
 """
 
 from __future__ import annotations
@@ -27,8 +26,6 @@ def why_withheld(figure: str, least: int, groups: int, of_classes: Sequence[int]
     """Return the reason why a figure must not be sent, or an empty message if it may be sent. The
     reason contains the counts, so it must be shown only to this peer's owner.
 
-    - `figure`: the figure's name;
-    - `least`: the minimum number of groups;
     - `groups`: the number of groups from which the figure was computed; 0 if it is unknown;
     - `of_classes`: the number of groups in each class. For a survival task it has a single number,
       the groups with an event.
