@@ -24,7 +24,7 @@ def of_transformers(state: Any) -> Evaluate | None:
     Returns None outside the laboratory, or if the Trainer has no evaluation set."""
     if laboratory_folder() is None:
         return None
-    # A callback is not told its Trainer, but is called by it.
+    # A callback gets no reference to its Trainer, so search the call stack for it.
     callers = (caller.frame.f_locals.get("self") for caller in inspect.stack(context=0))
     trainer = next((caller for caller in callers if getattr(caller, "state", None) is state), None)
     if trainer is None or trainer.eval_dataset is None:
@@ -50,8 +50,8 @@ def of_lightning(trainer: Any) -> Evaluate | None:
 
     def evaluate() -> dict[str, float]:
         stage = trainer.state.stage
-        # Lightning validates only between batches, so validation resets the current batch's
-        # logging state. Restore that afterwards.
+        # Lightning expects to validate only between batches, and resets the batch's logging state.
+        # This call may come within a batch, so restore that state afterwards.
         logging_state = vars(trainer._logger_connector)  # noqa: SLF001
         of_batch = dict(logging_state)
         trainer.validating = True

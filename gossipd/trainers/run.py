@@ -74,7 +74,6 @@ def tell_run_length(
             f"resumed at step {resumed_at}: the weights and the schedule are those of the run, at"
             f" step {peer.steps_done} of {peer.steps}. The checkpoint gives the optimizer's state"
         )
-    # Compare the steps that remain.
     trainer_steps = wanted_steps - resumed_at
     run_steps = peer.steps - peer.steps_done
     if peer.round_s:
@@ -105,10 +104,7 @@ def tell_of_best(checkpoint: str, *, is_joint: bool) -> None:
 
 
 def wait_for_joint_model(peer: Peer) -> None:
-    """Train no further, wait for the end of the run, and take the joint model. If that fails or is
-    interrupted, disconnect and tell the user that the script's model is not the joint one.
-    """
-    # There is nothing to wait for if the script trains alone, or has left the run already.
+    """Wait for the end of the run and its joint model. If that fails, disconnect and warn."""
     if not peer.is_in_job:
         return
     try:

@@ -42,7 +42,7 @@ class Schedule:
         from torch.optim.lr_scheduler import LambdaLR
 
         scheduler = self._scheduler
-        if isinstance(scheduler, LambdaLR):
+        if isinstance(scheduler, LambdaLR):  # the one step below then computes its rates
             scheduler.last_epoch = position - 1
         elif scheduler.last_epoch > position:
             self._restore()
@@ -69,5 +69,5 @@ class Schedule:
 
 
 def _copy(value: Any) -> Any:
-    """Copy a scheduled value. A rate may be a tensor, which schedulers change in place."""
+    """A rate may be a tensor, which schedulers change in place."""
     return value.clone() if hasattr(value, "clone") else value
