@@ -22,10 +22,11 @@ class _Finder:
     def __init__(self, name: str, then: Callable[[ModuleType], object]) -> None:
         self._name = name
         self._then = then
-        self._is_searching = False
+        self._is_searching = False  # the search in `find_spec` reaches this finder again
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> ModuleSpec | None:
-        """Let the other finders search. A library may ask only whether the module exists."""
+        """Let the other finders find the module, and wrap its loader. `then` cannot be called yet:
+        the module has not run, and the caller may only ask whether it exists."""
         if name != self._name or self._is_searching:
             return None
         self._is_searching = True

@@ -1,4 +1,10 @@
-"""The mirrors of one comparison, and the notes that tell the user which files were written."""
+"""The mirrors of one comparison, and the notes that tell the user which files were written.
+
+The comparison's temporary folder has:
+- WAY-N/ownerK: the mirror of owner K in the N-th run of a way;
+- PREPARED: what the first script has downloaded or computed for all owners;
+- ORIGINALS_FOLDER: copies of the user's files that scripts have changed (`originals`).
+"""
 
 from __future__ import annotations
 
@@ -43,7 +49,7 @@ class Mirrors:
         self._prepared_paths: list[Path] | None = None  # None until the first script has attached
 
     def begin_run(self, name: str) -> None:
-        """Give the next mirrors a folder with this name, and a number for each repetition."""
+        """Put the next mirrors into a new folder for the way with this name."""
         self._runs[name] += 1
         self._run_folder = self._root / f"{name}-{self._runs[name]}"
 
@@ -76,7 +82,8 @@ class Mirrors:
         data_folders = {entry.parent for entry in large}
         for entry in common:
             original = first.original_of(entry)
-            # A small new folder in the working directory is for results, and must be new for all.
+            # A small new folder in the working directory is taken for a folder of results, which
+            # each owner's script must be able to create itself.
             is_for_results = entry.is_dir() and original.parent == self.directory
             is_beside = entry.parent in data_folders and bool(files_in(entry))
             if entry not in large and (not is_beside or is_for_results):
@@ -103,7 +110,7 @@ class ComparisonFiles:
     def __init__(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
         self._before = self._stamps()
-        self.root = self._folder if self._can_link() else None
+        self.root = self._folder if self._can_link() else None  # None: no mirrors are possible
 
     def _can_link(self) -> bool:
         link = self._folder / "link"
@@ -144,11 +151,12 @@ class ComparisonFiles:
         return notes
 
     def _stamps(self) -> dict[Path, tuple[int, int] | None]:
-        """Look at the user's files, apart from tools' folders and this command's own output."""
+        """Return the `stamp_of` each file below the working directory. Tools' folders, virtual
+        environments and this command's own output are left out."""
         outputs = [os.fstat(descriptor) for descriptor in (1, 2)]
         stamps: dict[Path, tuple[int, int] | None] = {}
         folders = [Path.cwd()]
-        for folder in folders:
+        for folder in folders:  # breadth first: the list grows in the loop
             if len(stamps) > MAX_WATCHED:
                 break
             _, subfolders, files = next(os.walk(folder), ("", [], []))

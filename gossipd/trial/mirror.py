@@ -3,8 +3,11 @@
 The user's `/home/ann/project` is at `ROOT/home/ann/project`. The folders above it have links to all
 their other entries, so paths with `..` work. Small files are copied, and large ones are linked.
 
-A folder is either one link, or is mirrored with all its subfolders: `os.walk` and `rglob` begin at
-a link, but skip the links that they meet.
+A path in the mirror is a *place*. Before a script writes through a link, `detach` replaces that
+link by a copy.
+
+A folder is either one link, or is mirrored with all its subfolders. Otherwise a script would miss
+files: `os.walk` and `rglob` follow a link at which they begin, but skip the links below it.
 """
 
 from __future__ import annotations
@@ -55,7 +58,7 @@ class Mirror:
                     _link(entry, target)
 
     def add(self, source: Path, place: Path) -> None:
-        """Mirror a file or folder at a free place."""
+        """Mirror a file or folder at a place that does not exist yet."""
         is_large = any(islice(_walk(source), MAX_ENTRIES, None))
         if is_large or self.root.is_relative_to(source):
             _link(source, place)
@@ -86,8 +89,9 @@ class Mirror:
         return path.suffix == ".py" or path.stat().st_size <= max_bytes
 
     def detach(self, path: Path, *, keeps_content: bool = True) -> None:
-        """Replace each link on an absolute path that leads out of the mirror, so that a change of
-        that path stays within it."""
+        """Make sure that a change of an absolute path stays within the mirror. Each link on the
+        path that leads out is replaced by a mirror or copy of its target. Without `keeps_content`,
+        a file's copy is empty."""
         for level in (*reversed(path.parents), path):
             if not level.is_symlink() or not level.parent.resolve().is_relative_to(self.root):
                 continue

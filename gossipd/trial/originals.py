@@ -1,6 +1,6 @@
 """Keeps a copy of each file of the user that a script changes outside its mirror.
 
-An absolute path leads past the mirror, and `Path.resolve` gives one for a linked file.
+A script reaches such a file by an absolute path, for example after `Path.resolve` of a link.
 
 Rules kept here:
 - a copy is complete before any script changes the file, and the first copy is never replaced;
@@ -29,7 +29,7 @@ class Originals:
     """The copies of one comparison."""
 
     root: Path  # they are laid out as in a mirror
-    directory: Path  # the user's working directory, which may itself be in a hidden folder
+    directory: Path  # the user's working directory
     began_at: float  # the Unix time at which the comparison began
 
     def to_text(self) -> str:
@@ -56,6 +56,7 @@ class Originals:
             unfinished.unlink(missing_ok=True)
 
     def _is_of_user(self, file: Path) -> bool:
+        # The working directory and its parents may be hidden folders themselves, and do not count.
         folders = [folder for folder in file.parents if not self.directory.is_relative_to(folder)]
         if any(is_of_tool(folder.name) for folder in folders):
             return False

@@ -1,5 +1,8 @@
 """Watches which files a script writes, from within its process.
 
+Before each change, it detaches the path in the script's mirror. If the path is outside the mirror,
+it keeps a copy of the user's file (`originals`) and logs the path.
+
 It sees Python's own functions through an audit hook (PEP 578), `torch.save`, TorchScript and
 safetensors. Other compiled code, and programs that the script starts, write unseen.
 """
@@ -21,15 +24,14 @@ from gossipd.trial.after_import import after_import
 from gossipd.trial.mirror import Mirror, files_in
 from gossipd.trial.originals import Originals
 
-# Environment variables: the file that lists the paths written outside of a mirror, each ended by a
-# zero byte; the root of the mirror; and the comparison's `Originals`.
-WRITES = "GOSSIPD_WRITES"
-MIRROR = "GOSSIPD_MIRROR"
-ORIGINALS = "GOSSIPD_ORIGINALS"
-WRITES_LOG = "writes"  # the usual name of that file
+# Environment variables.
+WRITES = "GOSSIPD_WRITES"  # the log of the paths written outside a mirror, each ended by \0
+MIRROR = "GOSSIPD_MIRROR"  # the mirror's root
+ORIGINALS = "GOSSIPD_ORIGINALS"  # `Originals.to_text`
+WRITES_LOG = "writes"  # the usual name of that log
 DELETIONS_LOG = "deletions"  # beside it, in the same format
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
-# These events change what their first argument leads to, also through a link.
+# These audit events change their first argument, or its target if it is a link.
 CHANGES = ("os.truncate", "os.chmod", "os.utime", "os.rmdir", "shutil.rmtree", "sqlite3.connect")
 # These change only a folder's entries. By event: which arguments are such entries.
 ENTRIES = {
@@ -40,10 +42,12 @@ ENTRIES = {
     "os.symlink": [1],
 }
 DELETIONS = ("os.remove", "shutil.rmtree")
-# These may destroy a file's content. `os.utime` would hide that the file is the user's.
+# These may destroy a file's content. `os.utime` does not, but afterwards the file's age no longer
+# shows that it is the user's, so a later write would get no copy.
 OVERWRITES = ("open", "os.truncate", "os.utime", "sqlite3.connect")
 REMOVALS = (*DELETIONS, "os.rename")
-# A larger database or memory map is taken for a data set that is only read, and gets no copy.
+# Databases and memory maps are often opened for writing, but only read. Above this size, such a
+# file is taken for a data set, and gets no copy.
 MAX_UNSURE_BYTES = 256 << 20
 CLOCK_TICK_S = 0.02  # the times of files lag behind the clock by up to this much
 EVENTS = frozenset(("open", *CHANGES, *ENTRIES))
@@ -73,6 +77,7 @@ def watch() -> None:
     def announcing(save: Callable[..., Any], keyword: str) -> Callable[..., Any]:
         @functools.wraps(save)
         def announce_and_save(*arguments: Any, **options: Any) -> Any:
+            # Compiled code raises no audit event, so report one. The file is the second argument.
             file = arguments[1] if len(arguments) > 1 else options.get(keyword)
             watcher.on_event("open", (file, "w", os.O_TRUNC))
             return save(*arguments, **options)
@@ -108,7 +113,7 @@ class _Watcher:
 
     def _begin_process(self) -> None:
         self._lock = threading.RLock()
-        self._is_busy = False  # its own work causes events too
+        self._is_busy = False  # true in `on_event`, whose own work causes events too
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Called before the change. An error here keeps the script from making it."""
