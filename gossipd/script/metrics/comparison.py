@@ -27,11 +27,11 @@ def write_metrics(
     """Write the metrics of the script's own model to `file`. If there are predictions, also write
     each model's whole evaluation beside it: alone.json, last.json and best.json. This overwrites
     the script's weights."""
-    answer = _evaluate_seeded(evaluate)
-    file.write_text(json.dumps(answer["figures"]), encoding="utf-8")
-    if "predictions" not in answer:
+    evaluation = _evaluate_seeded(evaluate)
+    file.write_text(json.dumps(evaluation["figures"]), encoding="utf-8")
+    if "predictions" not in evaluation:
         return
-    file.with_name("alone.json").write_text(json.dumps(answer), encoding="utf-8")
+    file.with_name("alone.json").write_text(json.dumps(evaluation), encoding="utf-8")
     if weights is None:
         return
     for name in JOINT_MODELS:
