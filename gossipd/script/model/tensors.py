@@ -153,7 +153,7 @@ class Tensors:
     def replace(
         self, source: memoryview | None, *, buffers: bool, ranges: Ranges | None = None
     ) -> None:
-        self._assign(self._parts(source, buffers, ranges), rounds_alike=True)
+        self._assign(self._parts(source, buffers, ranges), drops_noise=True)
 
     def add(
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
@@ -194,7 +194,7 @@ class Tensors:
             change.add_(values)
             if (new >= 0).all():
                 change.copy_(change.where(change > 0, new))
-        self._assign(changes, rounds_alike=False)
+        self._assign(changes, drops_noise=False)
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         tensors = self._current_parameters() if parameters else []
@@ -246,9 +246,9 @@ class Tensors:
         return batches(((local_shard(tensor), part) for tensor, part in own), self._bucket_values)
 
     def _assign(
-        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, rounds_alike: bool
+        self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, drops_noise: bool
     ) -> None:
-        """Copy each part of the vector into its tensor. `rounds_alike` applies `_for_rounding`."""
+        """Copy each part of the vector into its tensor. `drops_noise` applies `_for_rounding`."""
         import torch
 
         for targets, parts in self._own_batches(pairs):
@@ -258,7 +258,7 @@ class Tensors:
                 continue
             bucket = Bucket(targets)
             values = bucket.gather(parts, torch.float32)
-            bucket.scatter(_for_rounding(values, targets[0]) if rounds_alike else values, targets)
+            bucket.scatter(_for_rounding(values, targets[0]) if drops_noise else values, targets)
             del values  # before the next bucket takes its memory
 
     def _current_parameters(self) -> list[torch.Tensor]:

@@ -104,12 +104,12 @@ class UnsharedWatcher:
             self._check_optimizer(optimizer)
         changed = self._changed_tensors(hashes_all=hashes_all)
         self._reported_names |= changed.keys()
-        weights = {
+        parameter_ids = {
             id(weight)
             for weight in self._trained.parameters().values()
             if weight.is_floating_point()
         }
-        frozen = [name for name, tensor in changed.items() if id(tensor) in weights]
+        frozen = [name for name, tensor in changed.items() if id(tensor) in parameter_ids]
         others = [name for name in changed if name not in frozen]
         for text, names in ((FROZEN, frozen), (OTHERS, others)):
             if names:
