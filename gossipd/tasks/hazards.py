@@ -44,17 +44,21 @@ def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
     the records at risk) − its score. A censored record's term is 0. A censored record with a
     negative time is never at risk, so it can pad a batch.
     """
-    order, first, end = _latest_first(time, event)
+    order, tie_start, tie_end = _latest_first(time, event)
     ordered = score.gather(-1, order)
     ordered = ordered - ordered.detach()[..., :1]  # a large common part would cost precision
     sums = ordered.logcumsumexp(-1)
     # The log of the summed hazards of the records at risk, with and without the tied events.
-    with_tied, without_tied = (sums.gather(-1, (at - 1).clamp_min(0)) for at in (end, first))
+    log_with_tie, log_without_tie = (
+        sums.gather(-1, (at - 1).clamp_min(0)) for at in (tie_end, tie_start)
+    )
     # Efron's rule: for the j-th of d tied events (from 0), j/d of the tied events' total hazard is
     # removed from the hazard at risk. That total is the fraction 1 − `untied_fraction` of it.
-    removed_fraction = (torch.arange(score.shape[-1], device=score.device) - first) / (end - first)
-    untied_fraction = torch.where(first > 0, (without_tied - with_tied).exp(), 0.0)
-    terms = with_tied + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
+    removed_fraction = (torch.arange(score.shape[-1], device=score.device) - tie_start) / (
+        tie_end - tie_start
+    )
+    untied_fraction = torch.where(tie_start > 0, (log_without_tie - log_with_tie).exp(), 0.0)
+    terms = log_with_tie + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
     terms = terms * event.gather(-1, order)
     return torch.empty_like(terms).scatter(-1, order, terms)
 
@@ -66,12 +70,12 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
     C-index is the fraction of comparable pairs in which that record has the higher score. Equal
     scores count half. Returns NaN if no pair is comparable.
     """
-    order, first, _ = _latest_first(time, event)
+    order, tie_start, _ = _latest_first(time, event)
     ranks = numpy.unique(score[order].numpy(), return_inverse=True)[1]  # of the scores, from 0
     is_event = event[order].numpy() > 0
     # An event is comparable with all records that are sorted before its tie, because they have
     # outlived it. So the index of the tie's start is also their number.
-    outlived_by = first.numpy()[is_event]
+    outlived_by = tie_start.numpy()[is_event]
     if not (pairs := int(outlived_by.sum())):
         return math.nan
     # A pair is concordant if the record that lived longer has the lower score.
@@ -82,7 +86,7 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     """For each of n ≥ 1 records, count the pairs of `concordance` that contain the record. Returns
     float64 [2, n]: the counts of concordant pairs, and of all comparable pairs.
     """
-    order, first, end = (tensor.numpy() for tensor in _latest_first(time, event))
+    order, tie_start, tie_end = (tensor.numpy() for tensor in _latest_first(time, event))
     ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
     is_event = event.numpy()[order] > 0
     counts = numpy.zeros((2, len(order)))
@@ -93,13 +97,13 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     # The pairs in which a record has outlived an event. These events are sorted after the record's
     # tie, so they are the first ones if the order is reversed. Concordant are those with a
     # higher score than the record; an equal score counts half.
-    earlier_events = is_event.sum() - is_event.cumsum()[end - 1]
+    earlier_events = is_event.sum() - is_event.cumsum()[tie_end - 1]
     event_ranks = ranks[is_event]
     comparable[order] = earlier_events
     concordant[order] = earlier_events - _count_below(event_ranks[::-1], earlier_events, ranks)
 
     # The pairs in which a record is the event that was outlived, as in `concordance`.
-    outlived_by = first[is_event]
+    outlived_by = tie_start[is_event]
     comparable[order[is_event]] += outlived_by
     concordant[order[is_event]] += _count_below(ranks, outlived_by, event_ranks)
     return counts

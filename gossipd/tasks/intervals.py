@@ -205,15 +205,13 @@ class Blocks:
         return mistakes > MIN_MISTAKES - 0.5  # 0.5 allows for rounding errors
 
     def _shifts(
-        self, measure: Measure, outputs: Tensor, whole: Mapping[str, float]
+        self, measure: Measure, outputs: Tensor, figures_on_all: Mapping[str, float]
     ) -> dict[str, list[float]]:
-        """Compute each figure's shift for each block. `whole` has the figures on all records. A
-        shift is NaN if the figure is not defined without that block.
-        """
+        """Compute each figure's shift for each block; NaN where the figure is undefined."""
         is_many = outputs.numel() > MANY_OUTPUTS
         count = min(self.groups, BLOCKS_OF_MANY if is_many else BLOCKS)
         if count < 2:
-            return {name: [math.nan] for name in whole}
+            return {name: [math.nan] for name in figures_on_all}
         # The jackknife makes one pass over nearly all records for each block. With many records,
         # measuring each block alone gives the same estimate in a single pass.
         each_alone = is_many and min(self._groups_by_class.values()) >= MIN_IN_BLOCK * count
@@ -227,7 +225,7 @@ class Blocks:
         # with high values lowers the figure.
         scale = (count * (count - 1)) ** -0.5 if each_alone else -math.sqrt((count - 1) / count)
         shifts = {}
-        for name, value in whole.items():
+        for name, value in figures_on_all.items():
             changes = [figures.get(name, math.nan) - value for figures in block_figures]
             known = [change for change in changes if math.isfinite(change)]
             mean = math.fsum(known) / max(1, len(known))
@@ -339,10 +337,10 @@ def _margins_of_proportions(spread: Spread, other: Spread) -> Bounds:
     first = estimate(spread, SHARE)
     second = estimate(other, SHARE)
     errors = first.standard_error * second.standard_error
-    together = sum(
+    covariance = sum(
         shift * other_shift for shift, other_shift in zip(spread.shifts, other.shifts, strict=True)
     )
-    correlation = together / errors if errors else 0.0
+    correlation = covariance / errors if errors else 0.0
 
     # Combine two margins as standard deviations combine in a difference of correlated values.
     def combined(a: float, b: float) -> float:

@@ -32,7 +32,7 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     groups = None if seen.groups is None else seen.groups.numpy()
     if (paired := task.paired(seen.outputs, seen.y)) is None:
         gains = task.losses(constant.outputs, seen.y) - task.losses(seen.outputs, seen.y)
-        return _ratio(float(gains.sum()), _squares(gains.double().numpy(), groups))
+        return _z_score(float(gains.sum()), _variance_of_sum(gains.double().numpy(), groups))
     scores = _centred_ranks(paired[0].numpy())
     # The targets of a survival task are not ranked. Their ranks would also reward a model that only
     # knows which records are censored early.
@@ -45,8 +45,8 @@ def lead(task: Task, seen: Predictions, constant: Predictions) -> float:
     # If records or columns may depend on each other, also estimate the variance from the data, and
     # use the larger value.
     if len(scores) > 1 or groups is not None or task.has_events:
-        variance = max(variance, _squares(products, groups))
-    return _ratio(float(products.sum()), variance)
+        variance = max(variance, _variance_of_sum(products, groups))
+    return _z_score(float(products.sum()), variance)
 
 
 def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
@@ -63,7 +63,7 @@ def _centred_ranks(columns: NDArray[Any]) -> NDArray[Any]:
     return doubled_ranks - len(columns)
 
 
-def _squares(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:
+def _variance_of_sum(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:
     """Estimate the variance of a sum of terms with mean 0. Terms of the same group may be
     correlated, so they are added up first.
     """
@@ -72,5 +72,5 @@ def _squares(terms: NDArray[Any], groups: NDArray[Any] | None) -> float:
     return float(terms @ terms)
 
 
-def _ratio(total: float, variance: float) -> float:
+def _z_score(total: float, variance: float) -> float:
     return total / math.sqrt(variance) if variance > 0 else 0.0

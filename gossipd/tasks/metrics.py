@@ -186,18 +186,18 @@ def specificity(outputs: Tensor, y: Tensor) -> float:
 @metric("class", "labels", larger_is_better=True, form="percent", decides=True, bounds=SHARE)
 def balanced_accuracy(outputs: Tensor, y: Tensor) -> float:
     """The mean of the accuracies in each class that the records have."""
-    answers = risks(outputs, y)
+    predicted = risks(outputs, y)
     # With more than two classes (`are_classes`), each class is the event once, and `recall` already
     # averages over them. Otherwise the negative class has to be added.
-    return answers.recall(of_events=True) if answers.are_classes else _of_both(answers.recall)
+    return predicted.recall(of_events=True) if predicted.are_classes else _of_both(predicted.recall)
 
 
 @metric("class", "labels", larger_is_better=True, title="macro F1", decides=True, bounds=SHARE)
 def macro_f1(outputs: Tensor, y: Tensor) -> float:
     """The mean F1 score of the classes or labels that the records have or the model predicts."""
-    answers = risks(outputs, y)
-    has_two_classes = not answers.are_classes and y.ndim <= 1
-    return _of_both(answers.f1) if has_two_classes else answers.f1(of_events=True)
+    predicted = risks(outputs, y)
+    has_two_classes = not predicted.are_classes and y.ndim <= 1
+    return _of_both(predicted.f1) if has_two_classes else predicted.f1(of_events=True)
 
 
 def _of_both(figure: Callable[..., float]) -> float:

@@ -142,23 +142,23 @@ class Task(ABC):
         """
         import torch
 
-        def loss_of(answer: Tensor) -> Tensor:
-            return self.loss(answer.expand(len(y), -1), y)
+        def loss_of(output: Tensor) -> Tensor:
+            return self.loss(output.expand(len(y), -1), y)
 
-        answer = torch.zeros(width)
+        output = torch.zeros(width)
         rate = 1.0
         for _ in range(CONSTANT_STEPS):
             with torch.enable_grad():
-                loss = loss_of(answer.requires_grad_())
-                (slope,) = torch.autograd.grad(loss, answer)
-            answer = answer.detach()
-            tried = answer - rate * slope
+                loss = loss_of(output.requires_grad_())
+                (gradient,) = torch.autograd.grad(loss, output)
+            output = output.detach()
+            tried = output - rate * gradient
             if loss_of(tried) < loss:
-                answer = tried
+                output = tried
                 rate *= 1.5
             else:
                 rate /= 4
-        return answer
+        return output
 
     def paired(self, outputs: Tensor, y: Tensor) -> tuple[Tensor, Tensor] | None:
         """Return scores and targets, both [n, m], whose columns correlate if the model has learnt
