@@ -53,14 +53,14 @@ def of_lightning(trainer: Any) -> Evaluate | None:
         # Lightning expects to validate only between batches, and resets the batch's logging state.
         # This call may come within a batch, so restore that state afterwards.
         logging_state = vars(trainer._logger_connector)  # noqa: SLF001
-        of_batch = dict(logging_state)
+        saved_logging_state = dict(logging_state)
         trainer.validating = True
         try:
             with _without_callbacks(trainer):
                 by_loader = trainer.fit_loop.epoch_loop.val_loop.run()
         finally:
             trainer.state.stage = stage
-            logging_state.update(of_batch)
+            logging_state.update(saved_logging_state)
         metrics = {name: float(value) for logged in by_loader for name, value in logged.items()}
         return _renamed(metrics, "val_")
 
