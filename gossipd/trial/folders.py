@@ -73,14 +73,14 @@ class Mirrors:
         if self._prepared_paths is not None:
             return
         self._prepared_paths = []
-        common = [
+        early_entries = [
             entry
             for entry in first.new_entries()
             if all(file.stat().st_ctime < until - CLOCK_TICK_S for file in files_in(entry))
         ]
-        large = {entry for entry in common if _size_of(files_in(entry)) > SMALL_BYTES}
+        large = {entry for entry in early_entries if _size_of(files_in(entry)) > SMALL_BYTES}
         data_folders = {entry.parent for entry in large}
-        for entry in common:
+        for entry in early_entries:
             original = first.original_of(entry)
             # A small new folder in the working directory is taken for a folder of results, which
             # each owner's script must be able to create itself.
