@@ -26,9 +26,8 @@ def _latest_first(time: Tensor, event: Tensor) -> tuple[Tensor, Tensor, Tensor]:
     """Sort the records from the latest time to the earliest. At equal times, censored records come
     before events. So the records at risk for an event are a prefix of this order.
 
-    Returns three tensors [..., b]. The first is the sort order. A *tie* is a series of records
-    with the same time and event. For each sorted record, the second tensor has the start of its
-    tie, and the third has the end (exclusive).
+    A *tie* is a series of records with the same time and event. Returns three tensors [..., b]: the
+    sort order, and for each sorted record the start and the end (exclusive) of its tie.
     """
     # Build one integer key from time and event. Non-negative floats have the same order as their
     # bits. Adding 0.0 turns −0.0 into 0.0, and all negative times get the same key.
@@ -41,20 +40,25 @@ def cox_losses(score: Tensor, time: Tensor, event: Tensor) -> Tensor:
     """Return each record's term of the negative log partial likelihood (Cox, 1972), with Efron's
     (1977) rule for ties. The shape is [..., b], and each row of b records is one batch.
 
-    A censored record's term is 0. A censored record with a negative time is never at risk, so it
-    can pad a batch.
+    The hazard of a record is exp(score). Without ties, an event's term is log(the summed hazards of
+    the records at risk) − its score. A censored record's term is 0. A censored record with a
+    negative time is never at risk, so it can pad a batch.
     """
-    order, first, end = _latest_first(time, event)
+    order, tie_start, tie_end = _latest_first(time, event)
     ordered = score.gather(-1, order)
     ordered = ordered - ordered.detach()[..., :1]  # a large common part would cost precision
     sums = ordered.logcumsumexp(-1)
     # The log of the summed hazards of the records at risk, with and without the tied events.
-    with_tied, without_tied = (sums.gather(-1, (at - 1).clamp_min(0)) for at in (end, first))
+    log_with_tie, log_without_tie = (
+        sums.gather(-1, (at - 1).clamp_min(0)) for at in (tie_end, tie_start)
+    )
     # Efron's rule: for the j-th of d tied events (from 0), j/d of the tied events' total hazard is
-    # removed from the hazard at risk.
-    removed_fraction = (torch.arange(score.shape[-1], device=score.device) - first) / (end - first)
-    untied_fraction = torch.where(first > 0, (without_tied - with_tied).exp(), 0.0)
-    terms = with_tied + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
+    # removed from the hazard at risk. That total is the fraction 1 − `untied_fraction` of it.
+    removed_fraction = (torch.arange(score.shape[-1], device=score.device) - tie_start) / (
+        tie_end - tie_start
+    )
+    untied_fraction = torch.where(tie_start > 0, (log_without_tie - log_with_tie).exp(), 0.0)
+    terms = log_with_tie + torch.log1p(removed_fraction * (untied_fraction - 1)) - ordered
     terms = terms * event.gather(-1, order)
     return torch.empty_like(terms).scatter(-1, order, terms)
 
@@ -66,12 +70,12 @@ def concordance(score: Tensor, time: Tensor, event: Tensor) -> float:
     C-index is the fraction of comparable pairs in which that record has the higher score. Equal
     scores count half. Returns NaN if no pair is comparable.
     """
-    order, first, _ = _latest_first(time, event)
+    order, tie_start, _ = _latest_first(time, event)
     ranks = numpy.unique(score[order].numpy(), return_inverse=True)[1]  # of the scores, from 0
     is_event = event[order].numpy() > 0
     # An event is comparable with all records that are sorted before its tie, because they have
     # outlived it. So the index of the tie's start is also their number.
-    outlived_by = first.numpy()[is_event]
+    outlived_by = tie_start.numpy()[is_event]
     if not (pairs := int(outlived_by.sum())):
         return math.nan
     # A pair is concordant if the record that lived longer has the lower score.
@@ -82,7 +86,7 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     """For each of n ≥ 1 records, count the pairs of `concordance` that contain the record. Returns
     float64 [2, n]: the counts of concordant pairs, and of all comparable pairs.
     """
-    order, first, end = (tensor.numpy() for tensor in _latest_first(time, event))
+    order, tie_start, tie_end = (tensor.numpy() for tensor in _latest_first(time, event))
     ranks = numpy.unique(score.numpy()[order], return_inverse=True)[1]
     is_event = event.numpy()[order] > 0
     counts = numpy.zeros((2, len(order)))
@@ -93,13 +97,13 @@ def concordant_pairs(score: Tensor, time: Tensor, event: Tensor) -> NDArray[Any]
     # The pairs in which a record has outlived an event. These events are sorted after the record's
     # tie, so they are the first ones if the order is reversed. Concordant are those with a
     # higher score than the record; an equal score counts half.
-    earlier_events = is_event.sum() - is_event.cumsum()[end - 1]
+    earlier_events = is_event.sum() - is_event.cumsum()[tie_end - 1]
     event_ranks = ranks[is_event]
     comparable[order] = earlier_events
     concordant[order] = earlier_events - _count_below(event_ranks[::-1], earlier_events, ranks)
 
     # The pairs in which a record is the event that was outlived, as in `concordance`.
-    outlived_by = first[is_event]
+    outlived_by = tie_start[is_event]
     comparable[order[is_event]] += outlived_by
     concordant[order[is_event]] += _count_below(ranks, outlived_by, event_ranks)
     return counts
@@ -109,9 +113,10 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
     """For each i, count how many of `ranks[:ends[i]]` are below `values[i]`. An equal rank counts
     half.
 
-    This uses a wavelet matrix (Claude, Navarro & Ordóñez, 2015). The ranks are partitioned by one
-    bit after the other, from the highest bit. For each query, the range from `starts` to `ends`
-    holds the ranks whose bits so far equal the bits of its value.
+    This uses a wavelet matrix (Claude, Navarro & Ordóñez, 2015), which answers all queries i in one
+    pass for each bit, from the highest bit. A rank is below a value if, at the first bit in which
+    they differ, the rank has the 0. For each query, the range from `starts` to `ends` holds the
+    ranks that do not differ from its value yet.
     """
     starts = numpy.zeros_like(ends)
     lower = numpy.zeros(len(ends))
@@ -119,11 +124,10 @@ def _count_below(ranks: NDArray[Any], ends: NDArray[Any], values: NDArray[Any]) 
         is_zero = (ranks >> bit) & 1 == 0
         has_one = (values >> bit) & 1 == 1
         zeros = numpy.concatenate([[0], is_zero.cumsum()])  # how many 0s precede each index
-        # If a value has a 1 in this bit, the ranks in its range that have a 0 are lower.
         lower += (zeros[ends] - zeros[starts]) * has_one
-        # Move the ranks with a 0 to the front, keeping their order. Each range follows the ranks
-        # that have its value's bit. Index `at` becomes the number of 0s before it, or, among the
-        # 1s, the number of all 0s plus that of the 1s before it.
+        # The ranks with a 0 move to the front, and both kinds keep their order. So the ranks of a
+        # range that have its value's bit stay adjacent, and are its next range. Among the 0s, index
+        # `at` moves to `zeros[at]`. Among the 1s, it moves behind all 0s, plus the 1s before it.
         starts, ends = (
             numpy.where(has_one, zeros[-1] + at - zeros[at], zeros[at]) for at in (starts, ends)
         )
