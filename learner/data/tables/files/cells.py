@@ -93,7 +93,7 @@ class Cells:
         return values[text_cells.places]
 
     def rows_with(self, texts: Iterable[str]) -> Mask:
-        """Which rows have one of these texts."""
+        """Return the mask of the rows that have one of these texts."""
         text_cells = self.as_texts
         chosen = set(texts)
         is_chosen = numpy.array([text in chosen for text in text_cells.texts], numpy.bool_)
@@ -124,9 +124,7 @@ class Cells:
 
 
 class Typed(str):
-    """The text of a cell whose type the file states, such as a date. It is not interpreted
-    again.
-    """
+    """The text of a cell whose type the file states, such as a date. It needs no interpreting."""
 
     __slots__ = ()
 
@@ -136,11 +134,11 @@ class Contents:
     """A table as the reader of a file format returns it, before its texts are interpreted."""
 
     names: list[str]  # the headings
-    # For each column: the cells whose texts must still be interpreted; None if there are none.
+    # For each column: its cells without a stated type, as in a text file; None if there are none.
     columns: list[Cells | None]
     notes: list[str]  # remarks for the owner
-    # By the column's index: the cells whose type the file states. A column may have both kinds of
-    # cells. Then each of the two has '' in the rows of the other.
+    # By the column's index: the cells whose type the file states. A sheet's column may mix both
+    # kinds. It is then in `columns` and in `typed`, and each has '' in the rows of the other.
     typed: dict[int, Cells] = field(default_factory=dict)
     separator: str = ""  # Between cells. It decides the decimal mark if no text shows that.
     mark: str | None = None  # The decimal mark, if it is known.
@@ -159,7 +157,6 @@ class Contents:
         place = len(self.names)
         kinds = {type(cell) for cell in cells if cell != ""}
         self.names.append(name)
-        # Numbers and `Typed` texts go into `typed`, and plain texts into `columns`.
         if kinds <= {int, float}:
             numbers = [numpy.nan if cell == "" else cell for cell in cells]
             self.typed[place] = of_numbers(
@@ -194,14 +191,14 @@ def joined(texts: Cells, typed: Cells | None) -> Cells:
 
 
 def of_texts(texts: Sequence[str]) -> Cells:
-    """A column with these cells."""
+    """Build a column from one text for each row."""
     different: dict[str, int] = {}
     places = [different.setdefault(text, len(different)) for text in texts]
     return Cells(None, tuple(different), numpy.array(places, numpy.int64))
 
 
 def of_places(texts: Iterable[str], places: Places | None) -> Cells:
-    """Build a column from `texts` that may repeat. Equal texts are merged."""
+    """Build a column whose row i has `texts[places[i]]`. Equal texts are merged."""
     assert places is not None
     different: dict[str, int] = {}
     new_places = [different.setdefault(text, len(different)) for text in texts]

@@ -41,8 +41,9 @@ from learner.data.tables.files.preambles import (
 from learner.data.tables.files.quotes import Row
 
 MAX_TITLES = 50  # the number of rows that are tried as the header
-MAX_SUBHEADINGS = 8  # the rows below these lines show what the columns hold
-# A subheading contradicts this many more columns than it fits, since a record may have an odd cell.
+MAX_SUBHEADINGS = 8  # all later rows are surely records, and show what the columns hold
+# A row is a subheading if it contradicts at least this many more columns than it fits. One is not
+# enough, because a record may have an odd cell.
 MIN_CONTRADICTIONS = 2
 
 
@@ -62,7 +63,8 @@ class Start:
 
 def find_start(rows: Sequence[Row], preparation: int) -> Start:
     """Find the column names and the first record among rows that are not empty. Raises Unclear."""
-    # The preamble ends where it did before SUBHEADINGS: a header is no subheading of a title.
+    # Find the preamble with the rules from before SUBHEADINGS. The newer rules could take a title
+    # for the header, and the real header for its subheading.
     preamble_length = _preamble_length(rows, min(preparation, SPACED))
     if preamble_length:
         place, names = _header_from(rows, preamble_length, preparation)
@@ -99,7 +101,8 @@ def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | Non
             break
         place = len(subheadings)
         if _numbers_the_columns(row):
-            # A record may be 1, 2, 3 too. But it would fit each column, and seldom come first.
+            # A record may be 1, 2, 3 too. So take this row for a subheading only if it follows
+            # another one, or if one of its numbers is foreign to its column.
             columns = (_column(rows[place + 1 :], index) for index in range(width))
             if not subheadings and not any(map(_lacks, columns, map(tidy, row.cells))):
                 break
@@ -114,7 +117,9 @@ def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | Non
 
 
 def _count_contradictions(rows: Sequence[Row], place: int, first_sure_record: int) -> int:
-    """Count the texts of a row that are new to a column of amounts or of repeated values."""
+    """Count the columns that the row at `place` contradicts: it has a text that no record has, in a
+    column of amounts or of repeated values.
+    """
     records = rows[first_sure_record:]
     count = 0
     for index, cell in enumerate(map(_stated, rows[place].cells)):
@@ -122,15 +127,16 @@ def _count_contradictions(rows: Sequence[Row], place: int, first_sure_record: in
             continue
         column = _column(records, index)
         counts = Counter(_column(rows, index))
-        # The first records of a sorted table may share a rare value.
+        # The text must occur only once, because the first records of a sorted table may share a
+        # value that no later record has.
         is_new_class = counts[cell] == 1 and min(map(counts.__getitem__, column), default=0) > 1
         count += are_amounts(column) or is_new_class
     return count
 
 
 def _count_fits(row: Row, records: Sequence[Row]) -> int:
-    """Count the cells of a row that are like those of the `records`. The only value of a column
-    does not count: a survey writes an option's label both above its column and in it."""
+    """Count the cells of a row that are like those of the `records`. Columns with a single value
+    are skipped: a survey writes an option's label both in the subheading and in the records."""
     count = 0
     for index, cell in enumerate(map(_stated, row.cells)):
         if cell and len(set(column := _column(records, index))) > 1:
@@ -164,7 +170,8 @@ def _stated(cell: str) -> str:
 def _with_options(names: Sequence[str], subheading: Row) -> tuple[str, ...]:
     """Name the columns of a multiple-choice question by that question and their options.
 
-    SurveyMonkey writes the question only above its first option."""
+    SurveyMonkey writes the question only above its first option. So the names "Pain?", "" and the
+    subheading "Head", "Back" give "Pain? Head", "Pain? Back"."""
     options = [tidy(cell) for cell in subheading.cells]
     is_further = [not name and bool(option) for name, option in zip(names, options, strict=True)]
     question = ""
@@ -179,7 +186,9 @@ def _with_options(names: Sequence[str], subheading: Row) -> tuple[str, ...]:
 
 
 def _has_options(names: Sequence[str], below: Sequence[Row]) -> bool:
-    """Whether a subheading below `names` has the only value of a column without a name."""
+    """Whether `names` are a survey's questions with options below them (`_with_options`). The sign
+    is a column without a name, whose only value is the cell in its subheading.
+    """
     if sum(map(bool, names)) < 2 or not (subheadings := _subheadings(below, len(names))[0]):
         return False
     records = [row for row in below[1:LARGE_TABLE_ROWS] if len(row.cells) == len(names)]
@@ -197,20 +206,17 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
     """Return the number of rows in the preamble, or 0 if there is none.
 
     There are two searches for the header. `find_header` takes the header of the largest table in
-    the rows. The simpler `_header_below_titles` skips only titles and comments. This function also
-    returns 0 if the simpler search should decide.
+    the rows. The simpler `_header_below_titles` skips only titles and comments. If its result
+    should stand, the lines above the header do not count as a preamble.
     """
     header = find_header(rows)
     if header is None or not header.place:
         return 0
     with contextlib.suppress(Unclear):
         place, _ = _header_below_titles(rows, preparation)
-        # `place` is the result of the simpler search. It stands if it is not above the other
-        # header. It also stands if its line begins with #, because stored jobs may have their names
-        # from such a line.
+        # A line that begins with # stands, because stored jobs may have their names from it.
         if place >= header.place or rows[place].cells[0].startswith("#"):
             return 0
-        # It stands, too, if the other header is really a row of its table.
         if is_inside_table(rows, header.place, names_at=place):
             return 0
     return header.place
@@ -232,13 +238,11 @@ def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int
     """Return the place of the header and the column names. The header is the first row, from the
     index `first` on, that has a name for most columns. Raises Unclear.
     """
-    # The table's width is the most common width of the rows.
     width = Counter(len(row.cells) for row in rows[first:]).most_common(1)[0][0]
     for place, row in enumerate(rows[first : first + MAX_TITLES], first):
         names = [tidy(cell) for cell in row.cells]
         rows_below = rows[place + 1 :]
         full_rows = [other.cells for other in rows_below if len(other.cells) == width]
-        # This row has no numbers, and the next row has some.
         looks_like_header = (
             not has_numbers(names) and bool(rows_below) and has_numbers(rows_below[0].cells)
         )
@@ -312,7 +316,7 @@ def _comment_count(rows: Sequence[Row]) -> int:
     The difficulty is that the header may begin with # too, as numpy and VCF write it. But a header
     without # may also follow comments of its own width, as cBioPortal writes them.
     """
-    # The number of leading rows with #, which is also the index of the first row without #.
+    # Decide by the first row without #. Its index is `hash_rows`.
     hash_rows = next((n for n, row in enumerate(rows) if not row.cells[0].startswith("#")), 0)
     if not hash_rows or has_numbers(rows[hash_rows].cells):
         # If that row has numbers, it is data. Then the header is the first row with # that has the

@@ -135,7 +135,7 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Build a JSON object as a dictionary. Raises KeyError if a key occurs twice."""
+    """Raises KeyError if a key occurs twice; `json` alone would silently keep the last value."""
     if len(record := dict(pairs)) < len(pairs):
         raise KeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])
     return record
@@ -154,7 +154,6 @@ def _checked(record: Any, place: str) -> dict[str, Any]:
 
 
 def _cell(value: Any) -> float | str:
-    """Convert a JSON value to a cell; null becomes an empty cell."""
     if isinstance(value, bool):
         return Typed(str(value).lower())
     if isinstance(value, str):

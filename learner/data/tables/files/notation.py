@@ -21,8 +21,7 @@ from learner.data.tables.files.cells import Cells
 
 DAY_FIRST = "day first"
 MONTH_FIRST = "month first"
-# Date formats. An ambiguous format maps to the order that the owner can choose if the file does not
-# show it; other formats map to ''.
+# Date formats. Those in which day and month can be confused map to their order, the others to ''.
 DATES = {
     "%Y-%m-%d": "", "%Y/%m/%d": "", "%Y.%m.%d": "", "%d %b %Y": "", "%d-%b-%Y": "",
     "%b %d, %Y": "", "%B %d, %Y": "", "%d %B %Y": "", "%d.%m.%Y": DAY_FIRST, "%d/%m/%Y": DAY_FIRST,
@@ -32,8 +31,8 @@ TIME = re.compile(r"[ T]\d?\d:\d\d.*")
 # A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg". The groups are
 # the text before the number, the number itself (its *core*), and the text after it.
 FORMATTED = re.compile(r"([^\d.,]{0,4})(\d(?:[\d.,’' ]*\d)?)([^\d]{0,10})")
-# Matches digits with a mark before the last digits. That mark is a decimal mark unless THOUSAND
-# matches too: 1.5, 1,234.5, 0.125, 1.2345.
+# The group is a number's last mark. That is surely the decimal mark, unless THOUSAND matches too.
+# Examples are 1.5, 1,234.5, 0.125 and 1.2345.
 SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
 # 1.234 may be a thousand, or a fraction with three digits.
 THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
@@ -87,7 +86,8 @@ def has_spaced_number(text: str) -> bool:
 def are_bands(texts: Iterable[str]) -> bool:
     """Return whether a column's different texts are labels such as '< 5 000' and '5 000 - 9 999'.
 
-    Among measurements, most texts are exact numbers, and only a few are limits of detection."""
+    They are if at most half are exact numbers. A measurement may have '< 5 000' too, as a limit of
+    detection, but most of its texts are exact."""
     with_digits = [text for text in texts if any(map(str.isdecimal, text))]
     exact = [
         text
@@ -193,7 +193,6 @@ def plain_dates(cells: Cells, order: str = "") -> Cells:
     MONTH_FIRST, or '' to find it from the cells. Raises Unclear.
     """
     known = [text for text in cells.texts if not is_missing(text)]
-    # If the owner has chosen an order, drop the formats that have the other order.
     forms = [form for form, its_order in DATES.items() if not order or its_order in ("", order)]
     # Loop over the formats on the outside, because strptime caches only five compiled formats.
     if not any(_date(text, form) for form in forms for text in known[:FEW]):

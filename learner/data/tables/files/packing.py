@@ -86,8 +86,8 @@ class Packed:
 
     @contextmanager
     def for_arrow(self) -> Iterator[Any]:
-        """Like `opened`, for pyarrow, whose threads are faster without Python code. The caller must
-        count the unpacked bytes."""
+        """Like `opened`, but pyarrow unpacks the file itself if it can, which is faster. The caller
+        must therefore check the unpacked size against the limit."""
         import pyarrow
 
         if self.codec in ("zip", "xz"):
@@ -127,7 +127,8 @@ class Packed:
             return
         with self.path.open("rb") as file, self._unpacking(file) as unpacked:
             # A file may unpack to UNPACKED_BYTES, or to EXPANSION times its size if that is more.
-            # So its first UNPACKED_BYTES / EXPANSION bytes may unpack to UNPACKED_BYTES at most.
+            # Treat its first UNPACKED_BYTES / EXPANSION bytes like a file of their own. Their limit
+            # is UNPACKED_BYTES, which the size 0 selects.
             count = 0
             while file.tell() <= UNPACKED_BYTES // EXPANSION and (
                 chunk := unpacked.read(CHUNK_BYTES)
@@ -240,7 +241,7 @@ def _table_entry(
         for entry in entries
         if not entry.is_dir() and not BESIDE.search(entry.filename)
     }
-    # It was given as the end of a path, perhaps with backslashes.
+    # On Windows, the selector may have backslashes, while names in an archive have slashes.
     selector = selector.replace(os.sep, "/")
     for name, entry in files.items():
         if selector == name or selector.startswith(f"{name}#"):

@@ -39,14 +39,12 @@ def read(packed: Packed, *, in_chunks: bool = False) -> Contents:
 
 
 def of_table(table: Any, fields: Fields) -> Contents:
-    """Convert a pyarrow table. It has a column for each of the `fields` that is not nested."""
+    """Convert a pyarrow table, which has a column for each plain field among `fields`."""
     return _contents(fields, _reversed_columns(table, fields))
 
 
 def stored_columns(packed: Packed) -> tuple[Fields, list[Any]]:
-    """Return the fields, and the pyarrow columns of those that are not nested, in reverse order.
-    Raises Unclear.
-    """
+    """Return all fields, and the plain fields' pyarrow columns in reverse order. Raises Unclear."""
     with opened(packed, is_whole=True) as (file, fields):
         return fields, _reversed_columns(file.read([*plain_fields(fields)]), fields)
 
@@ -58,8 +56,7 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     """
     from pyarrow import ArrowException, parquet, py_buffer
 
-    # `whole` is the file's bytes or its path. The sizes are checked in two steps: the footer before
-    # pyarrow parses it, and then the metadata before any row is read.
+    # Check the footer's size before pyarrow parses it, and the metadata before any row is read.
     whole = packed.whole()
     with io.BytesIO(whole) if isinstance(whole, bytes) else whole.open("rb") as raw:
         sizes.check_parquet_footer(raw)
@@ -94,8 +91,8 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
 
 def _sample(packed: Packed) -> Contents | None:
     """Read an evenly spaced sample of a long file. Return None if the file must be read whole: if
-    it is short, or if a sample cannot show how to read it. That is so with texts such as
-    01/02/2024, and with a column of bytes, which is left out unless all its cells are UTF-8.
+    it is short, or if one cell outside the sample could change how it is read. Such a cell may show
+    what 01/02/2024 means, or that a column of bytes is not UTF-8 and must be left out.
     """
     import pyarrow
 
@@ -126,12 +123,11 @@ def _sample(packed: Packed) -> Contents | None:
 
 
 def _chunks(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> Iterator[Contents]:
-    """Yield the chunks. Each chunk's columns also list the sample's texts in `shared`, so that all
-    chunks are interpreted alike.
+    """Yield the chunks. The notation of numbers and dates is detected from a column's distinct
+    texts. So each chunk also lists the sample's texts in `shared`, and all are interpreted alike.
     """
 
     def read_chunk(begin: int, table: Any) -> Contents:
-        """Convert the chunk that begins at the row `begin` of the file."""
         contents = of_table(_compact(table), fields)
         contents.columns = [
             None if cells is None else text_chunks.also_listing(cells, shared.get(name, ()))
@@ -148,10 +144,11 @@ def _chunks(packed: Packed, length: int, shared: dict[str, Sequence[str]]) -> It
 
 
 def _tables(file: Any, names: list[str], length: int) -> Iterator[Any]:
-    """All rows, in tables of this length. pyarrow's batches may also end with a row group."""
+    """Yield all rows, in tables of `length` rows and a shorter last one. pyarrow's batches are not
+    enough for that, because they may end early, at the end of a row group.
+    """
     from pyarrow import Table
 
-    # Collect batches until they have `length` rows. The rest begins the next table.
     held = []
     rows = 0
     for batch in file.iter_batches(length, columns=names, use_threads=False):
@@ -171,7 +168,6 @@ def _compact(table: Any) -> Any:
     from pyarrow import DictionaryArray, chunked_array, types
 
     def own(array: Any) -> Any:
-        """Give a pyarrow array a dictionary with only the texts that it uses."""
         used = array.indices.dictionary_encode()
         return DictionaryArray.from_arrays(used.indices, array.dictionary.take(used.dictionary))
 
@@ -203,7 +199,8 @@ def _reversed_columns(table: Any, fields: Fields) -> list[Any]:
 
 
 def _contents(fields: Fields, columns: list[Any]) -> Contents:
-    """Convert pyarrow's columns. This empties `columns`, to need less memory."""
+    """Convert pyarrow's columns, which are in reverse order so that each can be popped and
+    freed."""
     import pyarrow
 
     contents = Contents([], [], [], mark=".")
@@ -213,7 +210,6 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
             contents.notes.append(left_out)
             continue
         try:
-            # `columns` is in reverse order, so `pop` gives the column of this field.
             cells = _cells(columns.pop())
         except pyarrow.ArrowException:
             no_text = LeftOutNote(f"{name}: its bytes are not all UTF-8 text: left out", name)
@@ -222,8 +218,6 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
         if pyarrow.types.is_duration(kind):
             contents.durations.add(tidy(name))
             contents.notes.append(f"{name}: its durations are read as days")
-        # Numbers and dates need no interpretation. They go into `typed` under the column's index,
-        # and `columns` has None there.
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
             contents.typed[len(contents.names)] = cells

@@ -3,7 +3,7 @@
 Rules kept here:
 - a subfolder COLUMN=VALUE gives its rows that column (Hive partitioning);
 - all files have the same columns, so that unrelated tables in one folder are not joined;
-- a folder whose files are not exactly the table's rows is refused.
+- a folder is refused if its files may have deleted rows, or are not completely written.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def read(folder: Path) -> Contents:
 
 
 def _notes(folder: Path, paths: list[Path], tables: list[Any]) -> list[str]:
-    """Say which files were joined, and warn of one that is there twice."""
+    """Say which files were joined, and warn if two of them have the same rows."""
     entries = sorted({path.relative_to(folder).parts[0] for path in paths})
     notes = [f"one table from {counted(len(paths), 'Parquet file')}: {named(entries, 3)}"]
     # A second call of pandas' `to_parquet` adds files and keeps the old ones. Each folder then has

@@ -25,7 +25,7 @@ JUDGED_ROWS = 20  # this many rows below a line show what its columns hold
 ROWS_ABOVE = 3  # a data row among this many lines above a line shows that it is inside a table
 MIN_ROWS = 2  # the fewest data rows that make a table
 MAX_FOOTER_LINES = 20
-# The search stops within a table of this length, because a sheet may be long.
+# To save time, the search ends once a table with more than two columns has this many rows.
 LARGE_TABLE_ROWS = 1000
 PAIR = 2  # the number of filled cells in a line with a name and a value
 # An *amount* is a number in any notation, perhaps with a sign or a comparison: 1.234,5 or <0.1.
@@ -50,9 +50,7 @@ class Header:
 def find_header(rows: Sequence[Row]) -> Header | None:
     """Return the header of the largest table among rows that are not empty; None if no line fits.
 
-    Of several lines of names in direct succession, this is the first."""
-    # Collect all rows that fit as a header. Stop early once a table with more than two columns has
-    # reached LARGE_TABLE_ROWS rows.
+    If several lines of names follow each other, the first is the header."""
     places: list[int] = []
     end = len(rows)
     for place in range(len(rows)):
@@ -95,8 +93,8 @@ def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
 
 def footer_length(rows: Sequence[Row]) -> int:
     """Count the last rows that follow an empty line, and have only a remark or a labelled value."""
-    # Go up from the last row while the rows are short. The footer begins at the highest of these
-    # rows that has an empty line above it.
+    # Go up from the last row while the rows have few filled cells. The footer begins at the highest
+    # of these rows that has an empty line above it.
     length = 0
     for count in range(1, min(MAX_FOOTER_LINES, len(rows) - 1) + 1):
         row = rows[-count]
@@ -116,7 +114,7 @@ def has_numbers(cells: Sequence[str]) -> bool:
 def _fits(rows: Sequence[Row], place: int) -> bool:
     """Whether the row at `place` is the header of those below it."""
     row = rows[place]
-    # 1. The row itself. It has no numbers, is no "label: value" line, and has rows below it.
+    # 1. The row itself.
     if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_labelled(row):
         return False
     width = len(rows[place + 1].cells)
@@ -124,8 +122,8 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     # a separator may follow the last name, or the last cell of each row.
     if abs(len(row.cells) - width) > 1 or _filled(row) < PAIR or 2 * _filled(row) <= width:
         return False
-    # If the next row has no numbers either, this row must stand out: it follows an empty line or a
-    # shorter row, and has more filled cells than all rows above it.
+    # If the next row has no numbers either, both may be data rows of texts. Then this row must
+    # stand out from the rows above it.
     is_set_off = _follows_gap(rows, place) or _filled(rows[place - 1]) < _filled(row)
     if not has_numbers(rows[place + 1].cells) and not (is_set_off and _is_widest(rows, place)):
         return False
@@ -200,7 +198,6 @@ def _is_labelled(row: Row) -> bool:
 
 
 def _filled(row: Row) -> int:
-    """Count a row's cells that are not empty."""
     return sum(bool(cell.strip()) for cell in row.cells)
 
 

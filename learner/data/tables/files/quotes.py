@@ -93,8 +93,7 @@ def rows_in(
     """Yield the rows. Every line is in exactly one row; an empty line has no cells. Raises Unclear.
 
     - `longest`: after this many characters, a quotation mark counts as not closed.
-    - `is_whole`: false if the lines are only the beginning of the file. A last cell that may be
-      closed later is then left out.
+    - `is_whole`: false if the lines are only the beginning of the file.
     - `above`: the number of the file's lines before these lines.
     - `width`: the number of cells in a row; 0 if unknown.
     """
@@ -112,13 +111,11 @@ def rows_in(
         if cells is None:
             return
         is_stray = False
-        # If the reader has run out of lines within a row, a quotation mark is still open. In a
-        # file's mere beginning, it may be closed later. So stop here, unless the swallowed lines
-        # look like rows.
+        # If the reader has run out of lines within a row, a quotation mark is still open. The rest
+        # of the file may close it. So leave this row out, unless its lines look like rows.
         if source.has_ended and not is_whole and not _are_rows(taken[1:], separator):
             return
-        # The mark is stray if it is never closed, or if the lines are really several rows. Then the
-        # first line is a row by itself, and the other lines are read again.
+        # After a stray mark, the first line is a row by itself, and the others are read again.
         if source.has_ended or (len(taken) > 1 and _is_stray(taken, cells, separator, width)):
             cells = _cells(taken[0], separator)
             is_stray = True
@@ -135,7 +132,6 @@ def rows_in(
             del taken[1:]
         yield Row(cells, last_line + 1, last_line + len(taken), is_stray)
         last_line += len(taken)
-        # Without a given width, the last row that is not empty sets it.
         if cells and not is_width_given:
             width = len(cells)
 
@@ -153,14 +149,11 @@ def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width:
     )
     same_width_rows = [row for row in later_rows if len(row) == len(first_cells)]
     are_rows = bool(same_width_rows) and len(same_width_rows) >= ALIKE * len(later_rows)
-    # The closing mark is in the middle of a cell. The quoted reading then wins only if it alone
-    # gives a row of the right width.
     if not _is_closed_well(lines, separator):
         return are_rows or len(cells) != width
     if not are_rows:
         return False
-    # The quoting is valid, but the lines look like rows too. They are rows if only the first line
-    # by itself has the right width, or if they have numbers in the same columns as the first line.
+    # The quoting is valid, but the lines look like rows too, so more evidence is needed.
     number_columns = [place for place, cell in enumerate(first_cells) if _is_number(cell)]
     matching_numbers = sum(
         _is_number(row[place]) for row in same_width_rows for place in number_columns
@@ -168,7 +161,6 @@ def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width:
     only_first_line_fits = len(first_cells) == width and len(cells) != width
     if only_first_line_fits or matching_numbers >= SURE_NUMBERS:
         return True
-    # Without numbers, it takes many lines, all of the same width.
     return (
         not number_columns
         and len(same_width_rows) >= SURE_LINES
@@ -196,9 +188,7 @@ def _is_number(cell: str) -> bool:
 
 
 def _cells(line: str, separator: str) -> list[str]:
-    """Split a single line into cells. A quotation mark that the line does not close is plain
-    text.
-    """
+    """Split a single line into cells. A quotation mark that it does not close is plain text."""
     line = line.rstrip("\r\n")
     if '"' not in line:
         return line.split(separator)

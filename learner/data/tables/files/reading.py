@@ -101,7 +101,8 @@ class Table:
     chunks: Callable[[], Iterator[Table]] | None = None
     # The columns that the file stores as durations.
     durations: set[str] = field(default_factory=set)
-    # The version of the preparation that its spaced numbers or subheadings need; else 0.
+    # The version of the preparation that a job needs for this table, if it has subheadings or
+    # numbers such as 1 234; else 0.
     needed_preparation: int = 0
 
     def __len__(self) -> int:
@@ -143,7 +144,7 @@ def read(
     PATH#SHEET is one sheet of a workbook, and PATH#FILE is one file of a zip archive.
 
     If `in_chunks` is true and the file is a long text or Parquet file, the result is an evenly
-    spaced sample, whose `parts` yields all chunks. The sample or a chunk may then have no rows.
+    spaced sample, whose `chunks` yields all chunks. The sample or a chunk may then have no rows.
     """
     own = own or OwnTable()
 
@@ -229,9 +230,7 @@ def _sheet_cell(cell: float | str | list[str]) -> float | str:
 
 
 def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
-    """Rewrite numbers and dates in standard form, and drop empty rows and empty unnamed columns.
-    Raises Unclear.
-    """
+    """Rewrite numbers and dates in standard form, and drop what is no data. Raises Unclear."""
     # 1. Name the columns, and select those with texts. Only texts need to be rewritten.
     index_by_name, unclear = _named(contents)
     text_columns = {
@@ -283,7 +282,6 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
                 rewritten = plain_numbers(column, mark)
             if name in spaced and name not in bands:
                 rewritten = rewritten.with_texts(as_plain_number)
-        # Keep a way to get the cells as they were written.
         read_original = column.read_again or partial(joined, column, typed)
         columns[name] = replace(joined(rewritten, typed), read_again=read_original)
     # 5. Build the table, and drop the rows that are no records.
@@ -364,7 +362,8 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
     try:
         return decimal_mark(texts, contents.separator)
     except Unclear:
-        # The text 1.234 is a fraction if it stands among typed fractions. 1,234 may still be both.
+        # A sheet may mix texts and typed numbers in one column. Beside typed fractions, the text
+        # 1.234 is a fraction too. 1,234 stays unclear.
         typed_texts = [
             text
             for place, typed in contents.typed.items()
@@ -377,9 +376,7 @@ def _mark(contents: Contents, columns: Sequence[Cells]) -> str:
 
 
 def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
-    """Return the mask of the rows to leave out: empty rows, repeated column names, and a last row
-    of sums. Adds notes to the table.
-    """
+    """Return the mask of the rows that are no records, and add notes about them to the table."""
     columns = table.columns
     notes = table.notes
     first_column = next(iter(columns.values()))
@@ -406,8 +403,9 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
                 )
             )
             is_left_out |= repeated
-    # 3. The last remaining row, if its first cell is a word such as "Total". In a chunk, a row
-    # counts as last only if a left-out row follows it, or if no further chunk does.
+    # 3. The last remaining row, if its first cell is a word such as "Total". The end of a chunk
+    # need not be the end of the table. So if more chunks follow, the row counts as last only if a
+    # left-out row, such as an empty one, comes after it.
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]

@@ -15,9 +15,8 @@ from learner.data.tables.files.notation import Unclear
 
 MAX_COLUMNS = 1_000_000  # a methylation array has 935,000
 CELL_BYTES = 8  # for a number, or the index of a text; training needs more
-# Parquet can store a million equal cells in a few bytes, so the number of cells is limited. Any
-# file may have PARQUET_CELLS, about as many as the largest text that may be unpacked from a small
-# file. A larger file may have PARQUET_CELLS_PER_BYTE for each of its bytes.
+# Parquet can store a million equal cells in a few bytes, so the number of cells is limited, to the
+# larger of these two. The first is about what the limit on unpacked bytes allows a text file.
 PARQUET_CELLS = 100_000_000
 PARQUET_CELLS_PER_BYTE = 50
 MAX_FOOTER_BYTES = 256 << 20  # about 300 bytes for a column, and 100 more in each row group
@@ -57,6 +56,7 @@ def check_parquet_footer(file: IO[bytes]) -> None:
     for "PAR1"). Raises Unclear, OSError."""
     size = file.seek(max(file.seek(0, os.SEEK_END) - 8, 0))
     claimed = int.from_bytes(file.read(4), "little")
+    # A footer that claims to be larger than the file is damaged, which pyarrow reports.
     if MAX_FOOTER_BYTES < claimed < size:
         raise Unclear(
             Message(

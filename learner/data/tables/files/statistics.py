@@ -40,8 +40,7 @@ FORMATS = {
 }
 PROGRAMS = {"sav": "SPSS", "dta": "Stata", "sas7bdat": "SAS", "xport": "SAS"}
 CELL_BYTES = 32  # pyreadstat makes a Python object of each
-# Date formats. Each maps to (the date of the number 0, a unit of numpy, how many units the number 1
-# is).
+# The display formats of dates, each with the `origin`, `unit` and `times` for `_dates`.
 _SAS = (
     (r"DATETIME|DATEAMPM|MDYAMPM|DT(DATE|MONYY|WKDATX|YEAR|YYQC)|NLDATM[A-Z]*|EURDFDT"
      r"|([BE]|IS)8601(D[NTXZ]|LX)", ("1960-01-01", "D", 1 / 86400)),
@@ -105,8 +104,7 @@ def read(packed: Packed, form: str) -> Contents:
         raise Unclear(
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
-    # Unpack the columns (see `_column_for_parent`). Texts go into `contents.columns`. A column of
-    # numbers goes into `contents.typed` under its index, and `contents.columns` has None there.
+    # Unpack what `_column_for_parent` has packed.
     contents = Contents([], [], notes)
     partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
@@ -132,9 +130,7 @@ def read(packed: Packed, form: str) -> Contents:
 
 
 def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float, str]) -> Cells:
-    """Build a column from stored numbers. `shown_as` is its display format, which may make it a
-    date, and `labels` are its value labels.
-    """
+    """Turn stored numbers into a column of times, dates, value labels or numbers."""
     numbers = Cells(values)
     if STATA_TIME.fullmatch(shown_as):
         return Cells(values / 1000)
@@ -152,8 +148,7 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
         numbers = Cells(values, are_codes=True, read_again=written)
     if not labels:
         return numbers
-    # Build a second form of the column, `texts`, in which each value is replaced by its label if it
-    # has one. The end of this function decides which form is the main one.
+    # Build a second form of the column, `texts`, with the label of each value that has one.
     different, places, counts = numpy.unique(values, return_inverse=True, return_counts=True)
     words = [tidy(labels.get(value, "")) for value in different.tolist()]
     has_label = numpy.array([*map(bool, words)], bool)
@@ -163,8 +158,8 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
     codes = [*map(number_text, different.tolist())]
     legend = named([f"{code} = {word}" for code, word in zip(codes, words, strict=True) if word])
     texts = of_places((word or code for code, word in zip(codes, words, strict=True)), places)
-    # A column is a category if nearly all rows, and two thirds of the distinct values, have labels.
-    # A scale has labels only at its ends, and an age may have one for 999.
+    # The labels become the main form if nearly all rows, and two thirds of the distinct values,
+    # have one. A scale has labels only at its ends, and an age may have one for 999.
     are_most_rows_labelled = counts[has_label].sum() >= MOSTLY * counts[is_known].sum()
     are_most_values_labelled = 2 * (is_known & ~has_label).sum() <= has_label.sum()
     if are_most_rows_labelled and are_most_values_labelled:
@@ -257,7 +252,7 @@ def _column_for_parent(name: str, cells: Sequence[Any], metadata: Any) -> list[A
     numbers = numpy.array(cells, numpy.float64)
     if kind == "float":  # Stata's default has 7 digits: 0.669, not 0.6690000295639038
         different, places = numpy.unique(numbers.astype(numpy.float32), return_inverse=True)
-        # Going through the text gives the shortest decimal that equals each float32.
+        # The text is the shortest decimal that equals each float32. Integers are exact without it.
         short = different.astype(str).astype(numpy.float64)
         numbers = numpy.where(different == different.round(), different, short)[places]
     pairs = [(float(code), word) for code, word in labels.items() if not isinstance(code, str)]

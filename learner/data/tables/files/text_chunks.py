@@ -3,8 +3,8 @@
 The file is read twice. The first reading finds the columns' types and the file's mistakes, and
 keeps a sample. Its result is a `TextFile`, whose `stride` is the distance between the sample's
 rows, and 1 if the file is short. The second reading yields the chunks. Each chunk's columns also
-list some texts of the sample, which none of its rows need to have. So numbers and dates are
-interpreted alike in all chunks (`notation`).
+list some texts of the sample, even if none of its rows has them. `notation` decides by the listed
+texts, and so interprets the numbers and dates of all chunks alike.
 
 If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
 file may decide about all of them. Such a file is read whole.
@@ -72,15 +72,13 @@ def _chunks(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Content
 
     def written(begin: int, end: int, place: int) -> Cells:
         """Read the column with the index `place` again as texts, for the rows of one chunk."""
-        # `Met` collects what a reading meets, such as rejected lines. The first reading has
-        # reported all that, so here and below it is a new one that is not looked at.
+        # The first reading has reported the file's mistakes, so this module ignores each `Met`.
         column = Texts(end - begin, str.strip, Met())
         for block, rows in as_written.between(begin, end):
             column.add(block.column(place).dictionary_encode(), rows)
         return column.cells()
 
     def read_chunk(begin: int, end: int) -> Contents:
-        """Read the rows from `begin` up to `end` as one chunk."""
         length = end - begin
         columns = [Texts(length, tidy, Met()) if t == "text" else Numbers(length) for t in types]
         for block, rows in typed.between(begin, end):
@@ -114,9 +112,7 @@ def also_listing(cells: Cells, texts: Sequence[str]) -> Cells:
 
 
 class _Blocks:
-    """Reads a file's blocks in order, and keeps those that are still needed. The file is opened on
-    first use.
-    """
+    """Reads a file's blocks on demand, in order, and keeps those that are still needed."""
 
     def __init__(self, file: TextFile, types: Sequence[str]) -> None:
         self._file = file
@@ -141,14 +137,12 @@ class _Blocks:
         self._held = [(first, block) for first, block in self._held if first + len(block) > row]
 
     def close(self) -> None:
-        """Close the file."""
         self._unread.close()
         self._held.clear()
 
 
 def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
-    """Yield the file's blocks. pyarrow reads 32 blocks ahead, so start with small ones, and change
-    to the full size when a row does not fit."""
+    """Yield the file's blocks. pyarrow reads 32 blocks ahead, so small blocks save memory."""
     rows_to_skip = 0
     kinds = dict(enumerate(types))
     small = replace(file.form, block_bytes=file.form.block_bytes // SMALLER_BLOCKS)
@@ -157,7 +151,8 @@ def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
         for block in blocks:
             rows_to_skip += len(block)
             yield block
-    # Read from the start with full-size blocks, and skip the rows that were yielded above.
+    # Read from the start with full-size blocks, and skip the rows that were yielded above. If that
+    # was all of them, the caller has stopped before this point.
     with text_files.open_blocks(file.packed, file.form, kinds, Met()) as blocks:
         for block in blocks:
             if rows_to_skip < len(block):

@@ -51,8 +51,8 @@ TOO_LONG = "straddl"
 # The texts that pyarrow reads as a missing number, in lower case, upper case and capitalised.
 NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
                    (word, word.upper(), word.capitalize())} | {"NaN"})  # fmt: skip
-# A sample that gets too long is thinned by this factor. It is a prime, because rows may repeat a
-# pattern.
+# A sample that gets too long is thinned by this factor. It is a prime, so that the sample is
+# unlikely to hit the same place in a repeating pattern of rows.
 THINNING = 17
 ALL = slice(None)
 
@@ -65,7 +65,7 @@ class TooManyRows(Exception):
 class Met:
     """The state of one pass over a file: what pyarrow has encountered so far."""
 
-    rejected: list[str] = field(default_factory=list)  # The rows that have another number of cells.
+    rejected: list[str] = field(default_factory=list)  # The texts of the rejected lines.
     may_span_lines: bool = False  # Whether some row may have several lines.
     rows: int = 0  # The number of rows that were not rejected.
     stride: int = 1  # every `stride`-th row is kept
@@ -78,7 +78,7 @@ class TextFile:
     packed: Packed
     form: Form
     notes: list[str]
-    # The lines with a wrong number of cells; None if rows may span several lines.
+    # The texts of the rejected lines; None if rows may span several lines.
     rejected: list[str] | None
     rows: int  # the number of valid rows
     stride: int  # every `stride`-th row was kept
@@ -143,8 +143,6 @@ def read_through(
     survey = None
     met = Met()
     max_rows = sizes.chunk_rows(len(form.names)) if may_sample else math.inf
-    # Each pass reads the file from its start. A pass that fails changes the form or the stride of
-    # the sample for the next pass.
     while True:
         columns = []
         failure = ""
@@ -171,7 +169,6 @@ def read_through(
         if len(met.rejected) >= MAX_REJECTED:
             # Too many lines were rejected. This call raises Unclear, with their line numbers.
             _remarks(packed, form, met, survey)
-        # Try again with another encoding, or with the failed column as text.
         form = _other_form(form, failure)
         retries += 1
         if retries > MAX_SURPRISES:
@@ -234,8 +231,6 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = {names[place]: kind for place, kind in kinds.items()}
-    # With stray quotation marks, pyarrow reads a mended stream instead of the file. That stream
-    # has only the data rows, correctly quoted. It is UTF-8 unless the file is Windows text.
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
@@ -287,8 +282,8 @@ def numbers_of(block: Any) -> Any:
 
 
 class Growing:
-    """An array to which blocks are appended. Memory that is never written costs nothing, but new
-    pages are slow to fill: so it begins with room for the `expected` length."""
+    """An array to which blocks are appended. It begins with room for the `expected` length, because
+    growing is slow, while room that is never written takes no memory."""
 
     def __init__(self, expected: int, kind: type) -> None:
         self._array: Any = numpy.empty(expected, kind)
@@ -380,7 +375,6 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
     rejected = met.rejected
 
     def is_remark(text: str) -> bool:
-        """A remark has at most one filled cell, and is not many lines long."""
         filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
         return filled < 2 and text.strip().count("\n") < MAX_REMARKS
 
@@ -390,14 +384,13 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             return [survey.ragged[place] for place in places if place < len(survey.ragged)]
         return text_lines.with_texts(packed, form, [rejected[place] for place in places])
 
-    # `filled` has the rejected lines that are not blank, and `wrong` those that are no remarks.
+    # Both lists have indices into `rejected`.
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
     are_few = len(filled) <= MAX_REMARKS
     if wrong and met.rows and are_few:
-        # A footer may have any form, if an empty line sets it off from the last row. So accept the
-        # wrong lines if all come after the last row, and the line right after that row is not one
-        # of the filled lines.
+        # Accept the wrong lines as a footer if all of them come after the table's last row, and the
+        # line right after that row is empty.
         last_row = text_lines.of_rows(packed, form, None if survey else rejected, [met.rows - 1])
         footer = lines(wrong)
         if (
@@ -407,14 +400,12 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             and last_row[0] + 1 not in lines(filled)
         ):
             wrong = []
-    # Only a few remarks: leave them out, with a note for each.
     if not wrong and are_few and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LeftOutNote(f"line {line} is {note}" if line else note))
         return notes
-    # Otherwise refuse the file, and name the most telling lines.
     telling = wrong or filled or [*range(len(rejected))]
     raise _ragged_error(form, rejected, telling, lines(telling[:SHOWN_LINES]))
 

@@ -108,7 +108,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
         notes.append(f"cells separated by {separator!r}")
     notes += start.notes
     # 4. The size. Extrapolate the number of rows from the sample, and refuse a table that is too
-    # large. That is not possible if the file is compressed.
+    # large. The size of a compressed file allows no such estimate.
     data_rows = [row.cells for row in rows[start.first_record :] if len(row.cells) == len(names)]
     expected_rows = 0 if packed.codec else len(data_rows) * packed.size_bytes // len(raw)
     sizes.check_cells(expected_rows * len(names))
@@ -187,15 +187,13 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
                 separator_counts = _separators(new_lines[-1])
             if len(pieces[-1]) < SAMPLE_BYTES:  # the end of the file
                 return b"".join(pieces), True, longest
-            # With thousands of columns, lines are so long that the sample has too few of them. Then
-            # double its size, up to MAX_BYTES.
+            # With thousands of columns, lines are so long that the sample must grow.
             if len(pieces) == wanted_pieces < MAX_BYTES // SAMPLE_BYTES and lines < SAMPLE_LINES:
                 wanted_pieces *= 2
     return b"".join(pieces), False, longest
 
 
 def _separators(line: bytes) -> Counter[int]:
-    """Count how often each possible separator occurs in a line."""
     return Counter({mark: line.count(mark) for mark in SEPARATORS.encode()})
 
 
@@ -268,8 +266,7 @@ def _separator(text: str, is_whole: bool) -> str:
         except Unclear:  # with this separator, the quotation marks make no sense
             continue
         width, count = widths.most_common(1)[0] if widths else (0, 0)
-        # `count` rows have the most common width. A later candidate must be better by 2% of the
-        # rows, so that the order of SEPARATORS decides close cases.
+        # The margin of 2% lets the order of SEPARATORS decide close cases.
         if width > 1 and count / widths.total() > best_fraction + 0.02:
             best_fraction = count / widths.total()
             best_separator = candidate
@@ -332,7 +329,8 @@ def _type(cells: Sequence[str], mark: str, *, is_sure: bool) -> str:
     fractions only once the decimal mark is certain.
     """
     known = [cell for cell in cells if not is_missing(cell) and cell.lower() != NONE]
-    # Only whole numbers, without leading zeros.
+    # While the decimal mark is uncertain, whole numbers are read as int64. A later cell such as
+    # 1.234 then fails, and the column is read again as text, so that the mark is not guessed.
     if known and all(cell.isdecimal() and (cell == "0" or cell[0] != "0") for cell in known):
         return "double" if is_sure else "int64"
     plain = [cell.replace(",", ".") if mark == "," else cell for cell in known]

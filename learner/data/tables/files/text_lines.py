@@ -32,7 +32,7 @@ class Some:
     first: list[Row] = field(default_factory=list)
 
     def add(self, row: Row) -> None:
-        """Count one more."""
+        """Count a row, and keep it if it is among the first SHOWN_LINES."""
         self.count += 1
         if len(self.first) < SHOWN_LINES:
             self.first.append(row)
@@ -49,7 +49,7 @@ class Survey:
 
     @property
     def notes(self) -> list[str]:
-        """The notes for the owner."""
+        """The notes about stray marks and cells of several lines, with their line numbers."""
         notes = []
         if count := self.stray.count:
             lines = in_lines([row.begin for row in self.stray.first], count)
@@ -101,9 +101,9 @@ def of_rows(
     lines.
     """
     first_lines: list[int] = []
-    rows_before = 0  # the rows in all earlier chunks
+    rows_before = 0  # the rows in all earlier batches
     for lines in of_all_rows(packed, form, rejected):
-        # The wanted rows in this chunk: from the first that is not found yet, to the chunk's end.
+        # The wanted rows in this batch: from the first that is not found yet, to the batch's end.
         wanted = rows[len(first_lines) : bisect_left(rows, rows_before + len(lines))]
         first_lines += (lines[row - rows_before] for row in wanted)
         rows_before += len(lines)
@@ -115,7 +115,7 @@ def of_rows(
 def of_all_rows(
     packed: Packed, form: Form, rejected: Sequence[str] | None
 ) -> Iterator[Sequence[int]]:
-    """Like `of_rows`, for all rows, in chunks of any length."""
+    """Like `of_rows`, but yield the line numbers of all rows, in batches of any length."""
     if rejected is None:  # rows may span several lines, so the file must be parsed
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return

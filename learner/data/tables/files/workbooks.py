@@ -55,8 +55,8 @@ def _unreadable(reason: object) -> str:
 
 
 def _read(file: IO[bytes], allowed_bytes: int, name: str, wanted: str) -> list[SheetRow]:
-    """In the child: read the sheet `wanted` or, if that is '', the only one that has rows. `name`
-    is the file's name, for messages. Raises Refused, MemoryError.
+    """The child's part of `filled_rows`. `wanted` is the sheet's name or '', and `name` is the
+    file's name, for messages. Raises Refused, MemoryError.
     """
     from python_calamine import CalamineError, CalamineWorkbook
 
@@ -101,7 +101,7 @@ def _rows(sheet: Any, allowed_bytes: int) -> list[SheetRow]:
     """Return the sheet's filled rows, each padded to begin at column A. Raises MemoryError if they
     are too large, even where the system cannot limit the process.
     """
-    first_row, first_column = sheet.start  # these four indices count from 0
+    first_row, first_column = sheet.start
     last_row, last_column = sheet.end
     width = last_column + 1
     if (last_row + 1) * (width - first_column) * CELL_BYTES > allowed_bytes:
