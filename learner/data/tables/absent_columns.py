@@ -64,9 +64,10 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
         if len(unused_headings) == 1
         else f"one of {named(unused_headings)}"
     )
-    # A spare column may mean anything, and the owner would paste a guess without checking it.
+    # Fill in the example only with a similar heading. Any other unused column may mean anything,
+    # and the owner would paste the guess without checking it.
     example = near[0] if near else "…"
-    # Only the text in their brackets differs.
+    # The same holds if only the brackets differ, as in "Death (5 years)" and "Death (30 days)".
     if near and rules.plain(near[0]) == rules.plain(name):
         which = f"the same as {which}"
         example = "…"
@@ -80,9 +81,8 @@ def absence_problem(name: str, chosen: str, table: Table, pairs: Mapping[str, st
 def check_absent_event(
     fitted: MatchedTable, table: Table, name: str, pairs: Mapping[str, str]
 ) -> None:
-    """Handle a survival table that lacks the event's column `name`. Every row then counts as an
-    event. That is only noted, unless an unused column looks like the event's column; then it is a
-    problem.
+    """Report that a survival table lacks the event's column `name`, so that every row counts as an
+    event. This is a problem if an unused column could be the event's column, and otherwise a note.
     """
     others = sorted(table.columns.keys() - pairs.values())
     likely = [other for other in others if 1 < len(table.columns[other].counts) <= MAX_STATES]

@@ -22,7 +22,7 @@ NEVER_TICKED = Message(
 
 
 def as_answers(cells: Cells) -> Cells:
-    """Return a checkbox's cells with yes for a tick, and no for an empty cell."""
+    """Write yes for a tick and no for an empty cell, unless the column writes "no" itself."""
     if _writes_no(cells):
         return cells
     return cells.written.with_texts(checkbox_answer)
@@ -35,7 +35,7 @@ def fill_checkboxes(
 
     `headings` maps the job's column names to the table's headings. Returns notes for the owner, by
     the job's names. Call this before the owner's codes for missing values are turned into empty
-    cells.
+    cells, or they would be read as no.
     """
     notes = {}
     for name, heading in headings.items():

@@ -80,7 +80,7 @@ class Note:
 class Problem(Note):
     """A reason why a table does not fit the job. The message is only for the table's owner."""
 
-    # The reason code (`learner.job.reasons`). Other peers learn only this code and the column.
+    # From `learner.job.reasons`. Other peers learn only this code and the column.
     code: str
     is_guess: bool = False  # true if only the distribution of the numbers suggests the problem
 
@@ -98,19 +98,18 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words now, if some cells have the job's value labels, such as
-        "female" for 1. Otherwise the method `values` replaces them later.
+        """Replace the owner's words early, if some cells have the job's value labels.
 
-        The caller turns these labels into codes between the two calls. Suppose that the owner's
-        word for the job's 0 is "1". A cell "female" would become 1, and `values` would then
-        mistake that for the owner's word, and make it 0.
+        Normally the caller first turns labels into codes, and `values` then replaces the owner's
+        words. That order would translate a cell twice: if the job labels 1 as "female", and the
+        owner's word for the job's 0 is "1", a cell "female" would become 1 and then 0.
         """
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
             return cells
         is_category = self.column.kind == "category"
         cells = in_jobs_words(cells, words) if is_category else self._in_jobs_words(cells)
-        # The words are applied now. An empty entry keeps them from being applied again.
+        # An empty entry keeps `values` from applying the words again.
         self.own = replace(self.own, values={self.name: {}})
         return cells
 
@@ -120,8 +119,8 @@ class Conversion:
         value.
         """
         self._check_brackets()
-        # Report spreadsheet errors such as #DIV/0!. `cells.texts` may also list texts that occur
-        # only in other chunks of a long file, so check that some row has the text.
+        # `cells.texts` may also list texts that occur only in other chunks of a long file, so check
+        # that some row has the error, such as #DIV/0!.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -139,11 +138,10 @@ class Conversion:
         return (convert or self._numbers)(cells, empty)
 
     def _note(self, text: str, *remedies: Remedy | str, page: str | None = None) -> None:
-        """Add a note about this column."""
         self.notes.append(Note(self.name, Message(text, *remedies, page=page)))
 
     def _refuse(self, message: Message, code: str, *, is_guess: bool = False) -> None:
-        """Add a problem with the reason `code`. This does not raise: the conversion goes on."""
+        """Add a problem. This does not raise: the conversion goes on."""
         self.problems.append(Problem(self.name, message, code, is_guess))
 
     def _setting(
@@ -162,9 +160,7 @@ class Conversion:
         return self._setting(lead, "missing", codes, page=AS_MISSING, field="missing")
 
     def _own_words(self, lead: str, values: Iterable[str]) -> Remedy:
-        """Build the remedy that asks the owner for the table's words for these values of the
-        job.
-        """
+        """Build the remedy that asks for the owner's words for these values of the job."""
         words = {
             **dict.fromkeys([*values][:MAX_HINTED], "…"),
             **self.own.values.get(self.name, {}),
@@ -178,13 +174,12 @@ class Conversion:
 
     def _check_brackets(self) -> None:
         """Add a note if the heading equals the job's name only when their brackets are ignored. For
-        example, 'pressure (left)' may not mean the same as 'pressure (right)'.
+        example, 'pressure (left)' may not mean the same as 'pressure'.
         """
-        # The owner has chosen this column, or its heading is exactly the name.
         if self.name in self.own.names or self.here == self.name:
             return
-        # Collect what the brackets of both headings say. In a numeric column, a unit is no remark,
-        # because `_numbers` compares the units.
+        # A *remark* is the text in either heading's brackets. In a numeric column, a unit does not
+        # count, because `_numbers` compares the units.
         remarks = {remark_in(self.name), remark_in(self.here)} - {"", self.column.unit}
         if self.column.kind != "number":
             remarks |= {
@@ -192,8 +187,8 @@ class Conversion:
                 for heading in (self.name, self.here)
                 if (brackets := BRACKETS.search(heading))
             }
-        # Two entries mean that the headings differ in more than their spelling. With the
-        # underscore, the brackets are no longer at the end, and so their text is compared too.
+        # `rules.plain` ignores case, separators, and brackets at the end. An appended underscore
+        # makes it keep the brackets' text, so the results are equal only if that text agrees too.
         plain_headings = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
         if remarks and len(plain_headings) == 2:
             confirm = self._setting(
@@ -206,8 +201,7 @@ class Conversion:
         words = self.own.values[self.name]
         own_words = {rules.folded(here) for here in all_words(words)}
         parse = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
-        # The keys of `words` are the job's values. None in this set stands for a key that is not
-        # valid for the column's kind.
+        # The keys of `words` are the job's values. A key that does not fit the kind gives None.
         job_values = {parse(value) for value in words}
         if self.column.kind != "date" and None in job_values:
             wanted = "yes and no" if self.column.kind == "yes/no" else "the job's numbers"
@@ -219,12 +213,11 @@ class Conversion:
                 ),
                 reasons.UNCLEAR,
             )
-        # In a measurement, the owner may map a code to a number that also occurs in the table. So
-        # the check below is skipped.
+        # In a measurement, the owner may map a code to a number that also occurs in the table.
         if self.column.kind == "number" and len(cells.counts) >= suspicions.MEASURED:
             return in_jobs_words(cells, words)
-        # Refuse a number that the owner has not mapped, if it already means one of the mapped
-        # values. For example, with only {yes = "2"}, both 1 and 2 would mean yes.
+        # Elsewhere, two numbers must not mean the same. With only {yes = "2"}, for example, the
+        # unmapped 1 would mean yes too.
         for text in cells.counts:
             if (
                 rules.number(text) is not None
@@ -265,7 +258,6 @@ class Conversion:
         unlisted_words = self.further_values()
         if unlisted_words:
             cells = in_jobs_words(cells, unlisted_words)
-        # The owner's word for a listed value gets the index of that value.
         index_by_word |= {
             folded(here): index_by_word[folded(value)]
             for value, here in word_pairs(words)
@@ -279,8 +271,6 @@ class Conversion:
                 return math.nan
             return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
 
-        # Convert each distinct text once. Then report the texts that are neither missing nor
-        # listed.
         place_of = {text: place(text) for text in cells.as_texts.texts}
         counts = {
             text: rows for text, rows in cells.counts.items() if not math.isnan(place_of[text])
@@ -305,8 +295,6 @@ class Conversion:
         column = self.column
         unlisted_rows = sum(unlisted.values())
         filled_rows = sum(counts.values())
-        # The owner has answered already: by an empty entry in data.values, or by mapping words to
-        # all of the unlisted values.
         is_confirmed = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_confirmed or unlisted.keys() <= self.further_values().keys()
         # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
@@ -335,7 +323,7 @@ class Conversion:
         if column.buckets and not absent and _are_few(unlisted_rows, filled_rows):
             return
         # An input column only gets a note, unless it seems to be coded in another way and the owner
-        # has not answered.
+        # has not answered. In a predicted column, an unlisted value is a problem.
         if not column.predict and (is_answered or not (are_all_unlisted or seems_other_coding)):
             if is_answered:
                 remedies = []
@@ -345,7 +333,6 @@ class Conversion:
                 page=f"{subject} in the study, and kept apart from its values",
             )
             return
-        # Everything else is a problem, including an unlisted value in the predicted column.
         if not remedies:
             remedies.append(CORRECT_OR_ADD)
         elif column.predict and not seems_other_coding:
@@ -359,7 +346,6 @@ class Conversion:
         self._refuse(message, reasons.VALUES)
 
     def _note_few_listed(self, unlisted: list[str]) -> None:
-        """Note that hardly any row has one of the job's values."""
         few = f"few of yours ({named(unlisted, 3)}) are among"
         examples = named(self.column.values, 3)
         self._note(
@@ -400,8 +386,7 @@ class Conversion:
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
         """Convert a date column to days since 2000."""
         values = cells.converted(rules.days)
-        # The cells that are plain numbers. A compact date such as 20240321 does not count as a
-        # number.
+        # A compact date such as 20240321 does not count as a number.
         numbers = cells.converted(
             lambda text: None if rules.COMPACT_DATE.fullmatch(text) else rules.number(text)
         )
@@ -417,7 +402,8 @@ class Conversion:
             likely_convention = (
                 suspicions.likely_count(number_sample, self.column) if len(number_sample) else ""
             )
-            # Use a strict limit: birthdays spread so widely that 60 years are only a few spreads.
+            # Allow only 2 spreads. Birthdays vary so much that an origin which is 60 years off
+            # moves them by only a few spreads.
             is_far = likely_convention != SPREADSHEET and suspicions.are_far(
                 median, self.column, 2.0
             )
@@ -499,7 +485,8 @@ class Conversion:
             ratio_text := suspicions.other_unit(known, column)
         ):
             self._refuse_far_numbers(known, ratio_text, code_question)
-        # If step 3 has found a problem, that comes first, and may include the question already.
+        # After a problem in step 3, do not ask about the codes: that problem must be solved first,
+        # and may include the question.
         if code_question and len(self.problems) == earlier_problem_count:
             self.notes.append(Note(self.name, code_question, asks_about_codes=True))
         return values if factor is None else values * factor
@@ -507,11 +494,11 @@ class Conversion:
     def _with_spaced_numbers(
         self, cells: Cells, values: Numbers, empty: Mask, unit: str
     ) -> Numbers:
-        """Handle numbers such as 1 234 if the job's version of the preparation does not read them.
+        """Return `values`, with numbers such as 1 234 filled in if that changes no existing model.
 
-        If there are only a few, or if the column has no scale, they stay missing values, because
-        existing models were trained that way. Otherwise they are read: such a table used to be
-        refused, so no model changes.
+        Versions of the preparation before SPACED leave such cells unread. If they are few, or if
+        the column has no scale, models were trained with them as missing values, so they stay
+        missing. A table with many of them used to be refused, so there they can be read.
         """
         if not any(map(has_spaced_number, cells.texts)):
             return values
@@ -550,9 +537,6 @@ class Conversion:
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
             page += " the founder had no other number."
-        # Name the first cause that applies: codes for missing values, a unit that changes within
-        # the table, a job that knows only one number, or another unit. Each message ends by asking
-        # for a conversion factor.
         if code_question:
             cause = suffixed(code_question, ".")
         elif end := suspicions.fitting_end(known, self.column):
@@ -569,7 +553,6 @@ class Conversion:
         self._ask_for_factor(cause.prefixed(f"{text} ", page=f"{page} "), lead="Else ")
 
     def _ask_for_factor(self, finding: Message, *, lead: str = "", is_guess: bool = True) -> None:
-        """Add the problem `finding`, with the remedy to set a factor in data.factors."""
         factor = "what yours are multiplied by, 1 for none"
         remedy = OwnSetting(
             f"{lead}write under [data.factors] {factor}: {toml_value(self.name)} = …",
@@ -579,11 +562,10 @@ class Conversion:
 
     def _has_other_coding(self, known: Numbers) -> bool:
         """Return whether the numbers seem to code the answers differently from the job, such as 1/2
-        for 0/1. If so, also add a problem.
+        for 0/1. If so, add a problem. On weaker evidence, add a note and return False.
         """
         if self.name in self.own.values or not len(known):
             return False
-        # Only small whole numbers can be the codes of answers on a form.
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
         own = numpy.unique(known).tolist()
@@ -601,7 +583,6 @@ class Conversion:
             text = f"{here}, unlike the job's {usual}"
             page = f"{here}, unlike the study's {usual}"
         match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
-        # Strong evidence is a problem. Weaker evidence, below, is only a note.
         if suspicions.is_other_coding(own, job_levels):
             confirm = self._confirm_values("if they mean what they say, ")
             message = Message(text, confirm, match_codes, page=page)
@@ -636,16 +617,13 @@ class Conversion:
     def _report_odd_cells(
         self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str
     ) -> None:
-        """Report the `odd` cells, which are neither missing nor of the column's kind. `otherwise`
-        is the remedy for the case that these cells do not mean "unknown".
-        """
+        """Report the `odd` cells. `otherwise` is the remedy if they do not mean "unknown"."""
         texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
         kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
         count = int(odd.sum())
         finding = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
         finding += f" ({self.table.places(odd)})"
-        # A few odd cells become missing values, with a note. So do any number of them in a column
-        # without a spread. Otherwise they are a problem.
+        # Without a spread, the model does not see the column, so even many odd cells do no harm.
         if _are_few(count, int((~empty).sum())) or not self.column.spread:
             message = Message(finding, "missing values for the model")
             self.notes.append(Note(self.name, message, names_lines=True))

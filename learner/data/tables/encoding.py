@@ -28,8 +28,9 @@ def write_inputs(x: Any, column: Column, values: Numbers, texts: Cells | None = 
     """Write a column's inputs into x, float32 [n, the column's inputs], which must be all zeros.
 
     `values` is float64 [n], with NaN for a missing value. For a category it has the index of each
-    value, or −1 for an unknown one. For a column of texts, pass its cells as `texts`. Without
-    them, only the flag is written, and `write_encoded` must write the rest.
+    value, or −1 for an unknown one. To hash the words of a column of texts, pass its cells as
+    `texts`. If a base reads the column instead, pass None: this then writes only the flag, and
+    `write_encoded` writes the rest.
     """
     gaps = numpy.flatnonzero(numpy.isnan(values))
     if column.kind == "category":
@@ -95,8 +96,9 @@ def write_encoded(columns: Sequence[tuple[Any, Numbers, Cells]], encoding: CellE
 
 
 def logarithms(values: Numbers, around: float) -> Numbers:
-    """Transform values to the scale on which a column's `typical` and `spread` are given. `around`
-    is the column's `log_around`, which is set for skewed amounts; 0 leaves the values unchanged.
+    """Return sign(v) · log(1 + |v| / (KNEE · around)) for a skewed amount, whose `typical` and
+    `spread` are given on this scale. `around` is the column's `log_around`. It is 0 for other
+    columns, whose values stay unchanged.
     """
     if not around:
         return values

@@ -6,11 +6,11 @@ happened. For example:
     "days" = {kind = "number", typical = 900, spread = 700, predict = true}
     "state" = {kind = "category", values = ["alive", "dead"], predict = true, events = ["dead"]}
 
-The time column's key `censored_at` can name another column, from which censored rows take their
-time. If their cell there is empty, they use the time column, unless its value looks like a code for
-a missing value. A row with the event never uses `censored_at`, because the day of the last visit is
-not the day of death. If the key `since` names a column, the times are dates, and count in days from
-the date there.
+The time column can name two further columns:
+- `censored_at` has the times of censored rows. If such a row is empty there, it uses the time
+  column. A row with the event never uses `censored_at`, because the day of the last visit is not
+  the day of death;
+- `since` has the start of follow-up. The times are then dates, and count in days from that start.
 
 A time of 0 is valid. A row with a negative time is left out, with a note.
 """
@@ -40,7 +40,7 @@ def time_and_event(columns: Mapping[str, Column]) -> tuple[str, str] | None:
 
 
 def no_value_in(name: str) -> Message:
-    """Return why rows with an empty cell in this column are not used: they have 'no age'."""
+    """Word the reason for dropping the rows that are empty in this column, such as 'no age'."""
     return Message(f"no {name}", page=f"no value in “{name}”")
 
 
@@ -54,8 +54,8 @@ def followed(
     """
 
     def read(source: str) -> Numbers:
-        """Convert a column to times or days, with NaN for a missing one. A *placeholder* is a date
-        that stands for no date; its rows are noted in `placeholders`.
+        """Convert a column to times or days, with NaN for a missing one. Dates that stand for "no
+        date", such as 1900-01-01, become NaN too, and are marked in `placeholders`.
         """
         if not column.since:
             return cells[source].converted(lambda text: number(text, column.unit))
@@ -79,7 +79,8 @@ def followed(
         explain(column.since, numpy.isnan(starts))
     if column.censored_at in cells:
         censoring_times = read(column.censored_at)
-        # Numbers such as 9999 that lie apart from the other times probably mean "missing".
+        # Do not fall back to a time such as 9999 that lies apart from the others. It probably means
+        # "missing".
         codes = [] if column.since else [*usual_codes(known_sample(times))]
         uses_time_column = numpy.isnan(censoring_times) & ~numpy.isin(times, codes)
         times = numpy.where((has_event == 1) | uses_time_column, times, censoring_times)

@@ -30,16 +30,14 @@ def for_draft(cells: Cells) -> Cells:
 
 
 def as_codes(cells: Cells) -> Cells:
-    """Return the cells for a category that is compared exactly: as they are written, or their
-    labels.
-    """
+    """Return the texts as written, for an exact comparison. A column with labels is unchanged."""
     return cells if cells.legend else cells.written.with_texts(tidy)
 
 
 def for_column(
     cells: Cells, column: Column, own_words: Iterable[str] = ()
 ) -> tuple[Cells, Message]:
-    """Return the form of the cells that fits a column of the job, and a note or NO_MESSAGE."""
+    """Return the form of the cells that fits the job's column, and a note or NO_MESSAGE."""
     if (labelled := by_labels(cells, column, own_words)) is not None:
         return labelled, NO_MESSAGE
     if cells.legend:
@@ -60,14 +58,14 @@ def for_column(
 def _labels_or_codes(
     cells: Cells, column: Column, own_words: Iterable[str]
 ) -> tuple[Cells, Message]:
-    """Choose between the value labels of a column and its codes, and return a note if any.
+    """Return a column's value labels or its codes, whichever the job expects.
 
-    A job has the labels if it was drafted from such a file, and otherwise perhaps the codes. Only
-    the owner can tell whether the codes mean the same at all sites.
+    A job expects labels if it was drafted from a file with labels. If the codes replace the labels,
+    the owner gets a note: only the owner can tell whether the job means the same by these codes.
     """
     labels = cells if cells.labelled is None else cells.labelled
     codes = cells if cells.coded is None else cells.coded
-    is_read_as_labels = labels is cells  # the form in which the file's reader gave the column
+    is_read_as_labels = labels is cells  # whether the file's reader has preferred the labels
     if column.kind == "category":
         known = {folded(value) for value in (*column.values, *own_words)}
         by_label, by_code = (

@@ -32,16 +32,15 @@ WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID}
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
 # Names of columns that number records: patient_id, Case No.
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
-# The fewest distinct ids in a column whose name says that it is a group, and in any other column.
-# Fewer ids cannot be split, and a column "patient" with so few values probably names a kind of
-# person.
+# The fewest distinct ids in a column whose name matches WHO. Fewer ids cannot be split, and a
+# column "patient" with so few values probably names a kind of person.
 MIN_NAMED = 5
-MIN_OTHERS = 21
+MIN_OTHERS = 21  # the fewest distinct ids in any other column
 # Two rows with the same id resemble each other in a column if they differ by less than this
 # fraction of what two random rows do.
 CLOSER = 0.5
-# Numeric ids are counted with one byte for each number in their range, if that range is at most
-# DENSE times the number of rows. That needs no more memory than their hashes.
+# A range of ids is small if it has at most this many numbers for each row. One byte for each
+# number then needs no more memory than the rows' hashes.
 DENSE = 8
 COMPARED_COLUMNS = 30
 COMPARED_PAIRS = 5000
@@ -66,8 +65,8 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
         return ids[cells.places], has_id[cells.places]
     ids = digests.of_numbers(numbers)
     has_id = numpy.isfinite(numbers)
-    # As floats, 9100000000000003 and …04 would be one id, and so would 7.1 and 7.10. So use their
-    # texts. Floats hold all integers only below EXACT. 007 and 7 are one id on purpose.
+    # As floats, 9100000000000003 and …04 would be one id, and so would 7.1 and 7.10. So hash the
+    # texts of such ids. 007 and 7 stay one id on purpose.
     is_long = has_id & (abs(numbers) >= EXACT)
     is_fraction = numbers > numpy.floor(numbers)
     if is_long.any() or is_fraction.any():
@@ -102,8 +101,8 @@ def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bo
 
 
 def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> list[Repeating]:
-    """Return those of the columns `names` that are repeating ids, the likeliest first. If `by_name`
-    is true, consider only columns whose names say so, which is fast.
+    """Return the group columns among `names`, the likeliest first. If `by_name` is true, consider
+    only names that match WHO, which is fast.
     """
     ranked = []
     for name in names:
@@ -119,8 +118,8 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
         if candidate.ids < min_ids or not has_repeats:
             continue
         if is_named or _are_alike(table, name, *ids_in(cells)):
-            # Columns whose names say so come first. Among equals, the one with the fewest ids wins,
-            # because it contains the others: a patient has several stays.
+            # Names that match WHO come first. Among equals, the column with the fewest ids wins,
+            # because its groups contain the others: a patient has several stays.
             ranked.append((not is_named, candidate.ids, name, candidate))
     return [candidate for *_, candidate in sorted(ranked)]
 
@@ -130,8 +129,7 @@ def _counted(cells: Cells) -> tuple[int, int]:
     if (numbers := cells.numbers) is not None:
         low = numpy.fmin.reduce(numbers)
         high = numpy.fmax.reduce(numbers)
-        # If the range of the numbers is small, flag each number that occurs. That is faster than
-        # sorting their hashes.
+        # In a small range, flagging each number that occurs is faster than sorting the hashes.
         if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):
             is_known = ~numpy.isnan(numbers)
             known = numbers if is_known.all() else numbers[is_known]
@@ -154,7 +152,7 @@ def _may_be_id(name: str, cells: Cells) -> bool:
 
 
 def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
-    """Whether rows with the same id resemble each other in at least half of the other columns."""
+    """Whether rows of one id resemble each other in half of the other columns, and at least two."""
     # Sort the rows by id. `pairs` has the positions at which the next row has the same id.
     rows = numpy.flatnonzero(has_id)
     rows = rows[numpy.argsort(ids[rows], kind="stable")]

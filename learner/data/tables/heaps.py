@@ -20,7 +20,7 @@ from learner.data.tables.files.cells import Numbers, Places
 # A heap normally has at least this many rows. Two equal outliers can happen by chance; they count
 # only if the gap exceeds twice the rest's range, its largest minus its smallest value.
 MIN_ROWS = 3
-MIN_OTHER_ROWS = 10  # the rest must have at least this many rows
+MIN_OTHER_ROWS = 10  # in the rest
 MIN_MEASURED = 10  # a column with fewer distinct values may have doses, or the answers on a form
 MAX_ANSWER = 10  # the largest number that counts as an answer on a form
 # A code is typed by hand, and has at most this many decimals, as in 99.99. A number with more
@@ -32,8 +32,8 @@ MAX_AT_END = 8
 # that is 1.5 standard deviations.
 FRACTION_OF_SPAN = 1 / 3
 TAIL = 0.1  # the fraction of the rows that form a tail
-# *Strays* are a few rows that lie in the gap, and do not count as a part of the rest. There may be
-# this many for each row of the heap.
+# *Strays* are a few rows that lie in the gap, and do not count as a part of the rest. They may be
+# this fraction of the heap's rows or of the tail's rows, whichever are fewer.
 STRAYS = 0.1
 # The gap must exceed the tail's mean length by this factor. An exponential tail leaves such a gap
 # in 2 % of all columns, and seldom has equal values beyond it.
@@ -81,18 +81,18 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
         is_typed = values[place] == values[place].round(MAX_DECIMALS)
         if count < 2 or is_in_thin_tail or not is_typed:
             continue
-        # The rest is `values[:rest_end]`: all values below this one, without the largest few if
-        # these have no more than `max_stray_rows` rows together.
+        # The rest is `values[:rest_end]`: all values below this one, without the strays.
         max_stray_rows = STRAYS * min(count, TAIL * counts[:place].sum())
         rows_from_top = numpy.cumsum(counts[:place][::-1])
         rest_end = place - int(numpy.searchsorted(rows_from_top, max_stray_rows, side="right"))
         if rest_end < 2 or counts[:rest_end].sum() < MIN_OTHER_ROWS:
             continue
         value = float(values[place])
-        # A few negative numbers are no scale. Beside -9 and -8, 1 to 5 are the answers.
+        # A few negative values are no rest. In [-9, -8, 1, 2, 3, 4, 5], the heaps are -9 and -8,
+        # and not 1 to 5.
         if not is_mirrored and rest_end < MIN_MEASURED and values[rest_end - 1] < 0:
             continue
-        # In mirrored values, a positive value was negative in the table.
+        # Undoing the mirror: this value is a negative integer, and all of the rest is 0 or more.
         is_only_negative = is_mirrored and values[place - 1] <= 0 < value and value.is_integer()
         if _is_far(
             value, count, values[:rest_end], counts[:rest_end], is_only_negative=is_only_negative
@@ -104,15 +104,13 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
 def _is_far(
     value: float, count: int, rest: Numbers, counts: Places, *, is_only_negative: bool
 ) -> bool:
-    """Return whether a value in `count` rows is far above the `rest`. `is_only_negative` is true if
-    the value is a negative integer in a column that has no other negative numbers.
-    """
+    """Return whether a value in `count` rows is far above the `rest`, whose rows are `counts`."""
     gap = value - rest[-1]
     span = rest[-1] - rest[0]
     step = numpy.diff(rest[-COMPARED_STEPS - 1 :]).max()
     if is_only_negative:
-        return bool(gap > step)  # a scale that goes on below 0 leaves no gap there
-    # The gap must be large compared with the steps between the nearest values.
+        # A scale that continues below 0 would keep its step. So any larger gap shows a code.
+        return bool(gap > step)
     if gap <= STEPS * step:
         return False
     # With few distinct values, accept a heap only beside the answers on a form, not beside doses.
@@ -126,8 +124,6 @@ def _is_far(
     if gap <= span and count < counts[-COMPARED_STEPS:].mean() / 2:
         return False
 
-    # Compare the gap with the rest's span without outliers, and with the length of its tail. The
-    # tail is the top TAIL of the rows, and its length is their mean distance from its start.
     rows = numpy.repeat(rest, counts)
     tail = rows[-max(MIN_OTHER_ROWS, int(TAIL * len(rows))) :]
     tail_length = (tail - tail[0]).mean()

@@ -1,9 +1,7 @@
 """Reads multi-label targets that a table writes as a list in one cell, such as `Effusion|Mass`.
 
 The job has a predicted yes/no column for each label. Its key `listed_in` names the column with the
-lists. An owner's table may have either that column, or one column for each label. An empty cell is
-a list without labels. But if the job has a label for that case, such as "No Finding", an empty cell
-is a missing value.
+lists. An owner's table may have either that column, or one column for each label.
 
 `labels_of` serves a draft, and `split_for_job` reads a table for an existing job.
 """
@@ -39,8 +37,7 @@ ROWS_A_LABEL = 3
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
     """Return the labels in the column `name`, together with `others`, the labels of other owners.
-    Return [] if the column does not have lists. A label that only one row has may be a remark about
-    a person, so it is left out.
+    Return [] if the column does not have lists.
     """
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
@@ -62,8 +59,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         )
         account.add(Lost.RETYPED, clash, name=name)
         return []
-    # Leave out the labels that only one row has, unless other owners have them. If fewer than two
-    # labels would remain, the column is not treated as a list.
+    # A label that only one row has may be a remark about a person. Leave it out, unless other
+    # owners have it. If fewer than two labels would remain, the column is not treated as a list.
     rows = Counter(map(str.casefold, counts.elements()))
     if single := [label for label in names if rows[label.casefold()] == 1 and label not in others]:
         if len(names) - len(single) < 2:
@@ -107,8 +104,6 @@ def split_for_job(
         if here not in table.columns:
             continue
         labels = [label for label, column in columns.items() if column.listed_in == name]
-        # `words` maps each of the job's labels to the owner's word for it, by default the same.
-        # `others` are the labels in the table that the job does not know.
         words = {label: label for label in labels}
         words |= {
             label: word for label, word in word_pairs(own.values.get(name, {})) if label in words
@@ -116,8 +111,8 @@ def split_for_job(
         known = {word.casefold() for word in words.values()}
         counts = _counts(table.columns[here])
         others = [label for label in counts if label.casefold() not in known]
-        # Drafting a job leaves out labels that only one row has. So such labels are no problem, as
-        # long as some other labels are known.
+        # A draft leaves out labels that only one row has. So the job may lack such labels, as long
+        # as it knows some of the table's labels.
         are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
         # Any entry for this column in [data.values], even an empty one, accepts the other labels.
         if others and not are_remarks and name not in own.values:
@@ -151,10 +146,10 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
     """
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
-    # `known` has the cell texts whose labels are known: lists, and words for an empty list. All
-    # other texts become missing values.
+    # Texts that are neither a list nor a word for an empty list become missing values.
     known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
-    # An empty cell is missing too if no cell has a list, or if a label says "nothing found".
+    # An empty cell is normally a list without labels. It is a missing value if no cell has a list,
+    # or if the job has a label for an empty list, such as "No Finding".
     if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
         known.discard("")
     elif count := cells.counts.get("", 0):

@@ -2,7 +2,8 @@
 
 `cells` are a column as the table has it, and `values` are the converted numbers, with NaN for no
 value. A category's value is the index of its class, and a yes/no column has 1 and −1. In survival
-analysis, the outcome is a time and a *status*, whose `events` are the values that mean the event.
+analysis, the outcome is a time and a *status*. The status column's `events` list the classes that
+count as the event, and its other classes mean that the row is censored.
 
 Rules kept here:
 - lost cells are found by comparing the cells with the values that were made from them, so a new
@@ -87,7 +88,6 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         account.add(
             Lost.CELLS, named(most_frequent_first), name=name, count=sum(unread_texts.values())
         )
-    # An input is lost as a whole if it has no value, or if the job has no scale for it.
     if not column.predict and (has_no_value.all() or not column.spread):
         why = "empty in every row" if has_no_value.all() else NO_SCALE
         account.add(Lost.COLUMNS, why, name=name)
@@ -114,7 +114,7 @@ def _count_merged(
     # and 1, or 1.10 and 1.1. In that case, use the file's original texts.
     may_hide_zeros = cells.numbers is not None and (cells.are_codes or has_fractions(cells.numbers))
     texts_as_written = cells.written if may_hide_zeros else cells.as_texts
-    # Each row writes its value's index to its text.
+    # All rows with one text have the same index, so it does not matter which of them is kept.
     index_of_text = numpy.full(len(texts_as_written.texts), numpy.nan)
     index_of_text[texts_as_written.places] = indices
     spellings: dict[float, list[str]] = {}
@@ -123,8 +123,8 @@ def _count_merged(
             spellings.setdefault(place, []).append(text)
     if merged := [" = ".join(sorted(texts)) for texts in spellings.values() if len(texts) > 1]:
         reason = Message(named(merged))
-        # Spellings that the owner has joined, such as M and Male, need no advice: they would be
-        # apart by default.
+        # Offer to keep spellings apart only if gossipd has merged them, as with "Home" and "home".
+        # If they differ more, as M and Male do, the owner has merged them on purpose.
         differ_in_form = any(
             len(set(map(rules.folded, texts))) < len(texts) for texts in spellings.values()
         )
@@ -183,7 +183,7 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
     """
     has_no_value = numpy.isnan(values)
     few_rows = (1 - MOSTLY) * len(values)
-    # If a yes/no column has a "no" already, the word is not taken for its way of saying no.
+    # In a yes/no column that already has cells with "no", such a word must mean something else.
     if has_no_value.sum() <= few_rows or (column.kind == "yes/no" and (values < 0).any()):
         return
     counts = (cells if cells.numbers is None else cells.written).only(has_no_value).counts
@@ -254,7 +254,7 @@ def count_rows(
             account.add(Lost.ROWS, reason, name=f"{outcome} = {value}", count=count)
         if count := int(rows.sum()) - sum(counts.values()):
             account.add(Lost.ROWS, reason, count=count)
-    # 4. Check whether a whole class is lost. If no row is left, that is not a problem of one class.
+    # 4. Check whether one class is lost. That question makes no sense if all rows are lost.
     if dropped.all():
         return []
     return [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
@@ -294,8 +294,8 @@ def _lost_classes(
         if not is_class_lost:
             continue
         if column.events:
-            # A rare status, such as "moved away", may be lost if most rows of its side (event or
-            # censored) stay.
+            # A survival model sees only whether a row has the event or is censored. So it can do
+            # without a rare status, such as "moved away", if nearly all rows of that side stay.
             is_event = value in column.events
             same_side = [other for other in rows_by_class if (other in column.events) == is_event]
             lost_alike = sum(
@@ -321,7 +321,6 @@ def either(reasons: Sequence[Message]) -> Message:
 def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], finding: Message) -> Stop:
     """Add the remedies to the finding that the class `value` of an outcome is lost."""
     column = columns[name]
-    # The names of the columns of the time and the status; None without survival analysis.
     time_and_status = time_and_event(columns)
     fill = "fill these cells"
     leader_remedy = Remedy(fill, page=fill)

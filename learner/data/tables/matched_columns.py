@@ -59,10 +59,9 @@ def read_column(
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(fitted.account, name, column, original, values)
-    # Check the outcome for dropped rows. In a survival job, that is the event and not the time.
+    # In a survival job, only the event's column can have an unread class; the time cannot.
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
         fitted.stops += losses.unread_class(name, column, original, values)
-    # Ask the owner about cells of a numeric column that seem to be amounts, but were not read.
     is_measured = column.kind == "number" and column.spread and not conversion.problems
     if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
@@ -70,10 +69,10 @@ def read_column(
     # written, and a category's values that the job does not list.
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
-    if column.kind == "category":  # "none" may be one of its values
+    if column.kind == "category":
         if ((values < 0) | (values >= len(column.values))).any():
             fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
-        empty = numpy.isnan(values)
+        empty = numpy.isnan(values)  # `missing` counts "none", which may be one of the values
     # Step 4: report missing values, and values that the job forbids.
     _report_missing(fitted, name, column, empty)
     if column.never_negative and (values < 0).any():
@@ -97,9 +96,6 @@ def _report_missing(fitted: MatchedTable, name: str, column: Column, empty: Mask
 
 
 def _negative_problem(name: str, places: str) -> Problem:
-    """The problem of negative numbers in a column that must have none. `places` names their lines
-    in the file.
-    """
     message = Message(
         f"has negative numbers ({places})",
         OwnSetting(
@@ -130,7 +126,6 @@ def read_time(
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
     lacking: dict[Message, Mask] = {}
-    # First check that the further columns from which the time is computed can be used.
     for other in filter(None, (column.censored_at, column.since)):
         if question := table.unclear.get(pairs.get(other, "")):
             fitted.problems.append(
@@ -147,9 +142,8 @@ def read_time(
             )
             return {}
     # Compute each row's time from these columns, and put the result in place of the time's cells.
-    # If the event could not be read, that has been reported already.
     if column.censored_at or column.since:
-        if event not in fitted.values:
+        if event not in fitted.values:  # it could not be read, which has been reported
             return {}
         has_event = events.happened(fitted.columns[event], fitted.values[event])
         times, lacking = events.followed(name, column, cells, has_event)
@@ -204,16 +198,15 @@ def read_group(fitted: MatchedTable, table: Table, pairs: Mapping[str, str], own
     if name in own.names:
         fitted.problems.append(absence_problem(name, own.names[name], table, pairs))
         return
-    # There are no ids. Look for a column that may have them: first by its heading, and then among
-    # the unused columns by their values.
+    # Look for a column that may have ids: first by its heading, and then among the unused columns
+    # by their values.
     predicted = {pairs.get(name) for name, column in fitted.columns.items() if column.predict}
     likely = groups.repeating(table, table.columns.keys() - predicted, by_name=True)[:1]
     if not likely:
         used = {pairs.get(n) for n, column in fitted.columns.items() if column.kind != "left out"}
         unused = [heading for heading in table.columns if heading not in used]
         likely = [ids.column for ids in unnamed_ids(table, unused)[:1]]
-    # The job has a group column, but the table lacks it. In the other branch, the job has none.
-    if name:
+    if name:  # the job has a group column, but the table lacks it
         other = likely[0].name if likely else "…"
         finding = (
             f"{ABSENT}, so each row counts as its own group. If rows belong together, the held-out"

@@ -73,10 +73,8 @@ def fit(
     is_strict: bool = False,
     can_ask: bool = False,
 ) -> MatchedTable:
-    """Match the table with the job's columns. This takes the cells out of the table, to save
-    memory.
+    """Match the table with the job's columns. To save memory, this removes the table's cells.
 
-    The options:
     - `is_split`: the rows will be split for training. Only then do groups matter;
     - `is_strict`: a stop is a problem. Otherwise it is a note, because jobs of earlier releases
       train in spite of it;
@@ -107,8 +105,8 @@ def fit(
         fitted.note("", doubt.question())
     own = without_qualifier_answers(own, list(table.columns))
     losses.count_reading(fitted.account, table)
-    # `time` names the column with the time to an event, or is ''. That time may be computed from up
-    # to three columns, whose cells `times` keeps.
+    # A time to an event is computed from up to three columns. Keep their cells, because step 3 may
+    # remove them from the table. `time` is '' in a job without such a time.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
     times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings}
@@ -154,7 +152,7 @@ def fit(
 def _note_unused_settings(
     fitted: MatchedTable, table: Table, wanted: Mapping[str, Column], own: OwnTable
 ) -> None:
-    """Note the owner's settings that have no effect, because they name the wrong columns."""
+    """Note the owner's settings that name the wrong columns, and so have no effect."""
     for message in unknown_columns(table.columns, own):
         fitted.note("", suffixed(message, " here"))
     # The owner may declare a column as never measured if it is an input, or an event column that a
@@ -210,8 +208,8 @@ def _with_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTabl
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
         fitted.note("", f"your matching is not used: there is no {named(headings)}")
-    # The columns that have changed since the matching was stored. Each is a problem, unless its
-    # heading now has the job's own unit. Its stored values and factors are dropped in both cases.
+    # A column that has changed since the matching was stored loses its stored words and factor.
+    # That is a problem, unless its heading now has the job's unit, so that it needs no factor.
     differences = outdated(table, own, table.codebook)
     for name, difference in differences.items():
         column = fitted.columns.get(name)
@@ -231,8 +229,7 @@ def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
     notes.
     """
     stops = [(stop.column, stop.for_other_owner) for stop in fitted.stops]
-    # `emptied` names the inputs whose values are all in dropped rows. That is a stop only if no
-    # other input has values.
+    # An emptied input is a stop only if no other input has values.
     has_input = any(
         not fitted.columns[name].predict
         and name not in fitted.emptied

@@ -3,7 +3,9 @@
 The settings can declare codes for missing values, such as 999; the owner's words; and dates that
 are stored as a number of days. `own.names` maps the job's name of a column to its heading.
 
-If a file has value labels, a column's `labelled` or `coded` is the same column in the other form.
+A *recoding* is one entry of the owner's words: a cell, and its meaning. Most recodings translate a
+cell into one of the job's values. Those that answer a question about a qualifier (`qualifiers`)
+change other columns too: "mmol/L" in a column of units may mean "18 x mg/dL".
 """
 
 from __future__ import annotations
@@ -119,7 +121,9 @@ def without_qualifier_answers(own: OwnTable, headings: Sequence[str]) -> OwnTabl
 def _convert_unit(
     columns: dict[str, Cells], heading: str, cell: str, factor: float, unit: str
 ) -> None:
-    """Give the new `unit` to the rows that have `cell` in a column of units, in place."""
+    """In the rows that have `cell` in the column of units `heading`, multiply the measurements by
+    `factor`, and write the new `unit`. This changes `columns` in place.
+    """
     units = columns[heading]
     if cell == qualifiers.NO_UNIT:
         spellings = list(filter(qualifiers.is_blank, units.counts))
@@ -147,6 +151,7 @@ def _multiplied(cells: Cells, rows: Mask, factor: float) -> Cells:
         else:
             bound = text.removesuffix(text.lstrip(f"{LIMITS}="))
             products.append(bound + number_text(value * factor))
+    # The products are listed after the original texts, and only these rows point to them.
     places = numpy.where(rows, cells.places + len(cells.texts), cells.places)
     return of_places([*cells.texts, *products], places)
 
@@ -166,6 +171,7 @@ def rows_with_codes(cells: Cells, codes: set[str]) -> Mask:
         # Among numbers, a word such as "none" was read as NaN. Only the file's texts still have it.
         if codes & NO_FINDING and numpy.isnan(cells.numbers).any():
             rows |= rows_with_codes(cells.written, codes & NO_FINDING)
+    # In a file with value labels, the owner may have named either the code or its label.
     other_form = cells.coded if cells.labelled is None else cells.labelled
     return rows if other_form is None else rows | rows_with_codes(other_form, codes)
 
@@ -189,15 +195,14 @@ def _emptied(cells: Cells, rows: Mask) -> Cells:
 def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells:
     """If the job's column has `missing_words`, empty the cells with words for a missing value.
 
-    The job's values, and the owner's words for them, stay. So do words that take the place of all
-    numbers, such as "low" and "high".
+    The job's values, and the owner's words for them, stay.
     """
     if not column.missing_words:
         return cells
     kept = {folded(word, exact=column.exact) for word in (*column.values, *own_words)}
     words = [text for text in cells.texts if is_missing_word(text, column.kind)]
-    # Among numbers or dates, every text without a digit counts as such a word. If the column has
-    # nothing else, empty only the words that mean "missing" in any kind of column.
+    # Among numbers or dates, every text without a digit counts as such a word. But a column of only
+    # "low" and "high" is not empty. There, take only the words that always mean "missing".
     if len(words) == len(cells.texts):
         words = [text for text in words if is_missing_word(text)]
     words = [text for text in words if folded(text, exact=column.exact) not in kept]
@@ -205,9 +210,7 @@ def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cel
 
 
 def counted_days(numbers: Numbers, count: str) -> Numbers:
-    """Convert stored numbers to days since 2000. `count`, a key of DATE_NUMBERS, says how they
-    count.
-    """
+    """Convert numbers to days since 2000, by the convention `count`, a key of DATE_NUMBERS."""
     first, per_day = DATE_NUMBERS[count]
     return numpy.floor(numbers / per_day) + (first - ORIGIN).days
 

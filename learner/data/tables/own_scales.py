@@ -1,8 +1,7 @@
 """Computes the rounded scale of each numeric column of a table, for `gossipctl data share`.
 
-The owners share these numbers, and agree on one scale for each column (`learner.job.scales`). For
-privacy, a column is left out if too few people have a value in it. This runs in a child process,
-and `question` has its arguments.
+The owners share these numbers, and agree on one scale for each column (`learner.job.scales`).
+This module runs in a child process, which calls `answer`.
 """
 
 from __future__ import annotations
@@ -34,9 +33,10 @@ def answer(question: ColumnFigures) -> dict[str, Any]:
 
 
 def own_scales(fitted: MatchedTable, *, least: int = 0) -> dict[str, tuple[float, float]]:
-    """Return the rounded mean and spread of each number or date that enough records have.
+    """Return the rounded mean and spread of each column of numbers or dates.
 
-    `least` is the owner's threshold for small cells."""
+    For privacy, a column is left out if too few people have a value in it. `least` is the owner's
+    threshold for small cells."""
     groups = None
     if fitted.group is not None:
         _, ids, has_id = fitted.group

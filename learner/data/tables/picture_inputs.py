@@ -48,7 +48,7 @@ class ByPath:
 
 
 def columns_of(fitted: MatchedTable) -> list[str]:
-    """The names of the columns of pictures."""
+    """Return the job's names of the columns of pictures."""
     return [name for name in fitted.texts if fitted.columns[name].kind == "picture"]
 
 
@@ -77,7 +77,7 @@ def encoded(fitted: MatchedTable, data: Data, own: OwnTable, encoding: Encoding)
     )
     has_file = file_indices >= 0
     has_picture = has_file.any(0)  # for each row
-    # The hash of each cell's picture; 0 for a cell without one.
+    # The index −1 selects the last file, so `has_file` sets the hashes of those cells to 0.
     pixel_hashes = (
         digests.of_bytes(each.tobytes() for each in hashes_of_files)[file_indices] * has_file
     )
@@ -89,7 +89,7 @@ def encoded(fitted: MatchedTable, data: Data, own: OwnTable, encoding: Encoding)
     if fitted.group is None:
         groups = groups_of(files, [*map(ids_of, files)], ())
         if groups.named_by:
-            # A row belongs to the patient of one of its pictures: that with the highest index.
+            # A row belongs to the patient of one of its pictures. `max` selects one that exists.
             ids, has_id = (of_file[file_indices.max(0)] for of_file in digests.of_ids(groups.ids))
             fitted.group = groups.named_by, ids, has_id & has_picture
     return ByPath(x, places, encoding.width)

@@ -61,8 +61,7 @@ class Finder:
         written = cell.strip().replace("\\", "/")
         if not _has_value(written) or "\0" in written:
             return ""
-        # The path is relative to the table's folder. If it begins with that folder's own name, it
-        # may also be relative to the parent folder.
+        # A path that begins with the folder's own name may also be relative to the parent folder.
         places = [self._folder / os.path.expanduser(written)]
         if written.startswith(f"{self._folder.name}/"):
             places.append(self._folder.parent / written)
@@ -79,10 +78,8 @@ class Finder:
 
     @functools.cached_property
     def _by_name(self) -> dict[str, str]:
-        """The pictures' paths, keyed by each ending part of the path, with and without the
-        extension. The value is '' if several pictures have that key.
-
-        For example, "a/b.png" has the keys "a/b.png", "a/b", "b.png" and "b".
+        """The pictures' paths, by all names that a cell may use: "a/b.png" has the keys "a/b.png",
+        "a/b", "b.png" and "b". The value is '' if several pictures have that key.
         """
         paths: dict[str, str] = {}
         for folder, inner, files in os.walk(self._folder, followlinks=True):
@@ -128,7 +125,6 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     heading_suggests_files = OF_FILES.search(name) is not None
     if cells.numbers is not None and (is_predicted or not heading_suggests_files):
         return None
-    # Decide by a sample of the column's distinct texts.
     texts = cells.texts or cells.written.texts
     sampled_texts = [
         text.strip() for text in texts[:: len(texts) // SAMPLED + 1] if _has_value(text)
@@ -136,9 +132,9 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     are_classes = is_predicted and len(texts) <= len(cells) / MIN_ROWS_PER_CLASS
     if not sampled_texts or are_classes:
         return None
-    # Most cells may name files of a type that only a user's own script can read (FOR_SCRIPTS). Such
-    # a column is left out. E-mail addresses only look like file names.
-    # `by_suffix` gives a message that says what type of file an extension stands for.
+    # Leave the column out if most cells name files of a type that only a user's own script can
+    # read. `file_type` is a message that describes that type. E-mail addresses only look like
+    # file names.
     file_type, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
     if (
         file_type in FOR_SCRIPTS
@@ -146,8 +142,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
         and not any("@" in text for text in sampled_texts)
     ):
         return Column("left out"), file_type
-    # The cells may name pictures if most of them have a picture's extension. They may also if the
-    # heading suggests files or ids, and the cells are mostly distinct.
+    # Without extensions, pictures need a heading that suggests them, and mostly distinct cells.
     with_extension = sum(text.lower().endswith(SUFFIXES) for text in sampled_texts)
     have_extensions = 2 * with_extension > len(sampled_texts)
     may_be_names = (heading_suggests_files or OF_IDS.search(name)) and 2 * len(texts) > len(cells)
@@ -156,8 +151,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     # Pictures that are to be predicted are probably segmentation masks.
     if is_predicted:
         return Column("left out"), masks.MASKS.prefixed("it names pictures, such as the ")
-    # Look for the files. If they are missing, tell the owner only if the column clearly names
-    # files.
+    # If the files are not found, tell the owner only if the column clearly names files.
     paths, _, are_many_lost = located(table, cells)
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
@@ -176,5 +170,4 @@ def _is_inside(path: Path, folder: Path) -> bool:
 
 
 def _has_value(text: str) -> bool:
-    """Whether a cell's text is neither a missing value nor the word "none"."""
     return not is_missing(text) and text.lower() != NONE

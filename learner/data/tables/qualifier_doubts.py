@@ -37,13 +37,14 @@ TEMPERATURES = frozenset("CFK")
 class QualifierDoubt:
     """An open question about one cell of a qualifier."""
 
-    heading: str
-    cell: str
-    rows: int
+    heading: str  # of the qualifier
+    cell: str  # an unexpected unit, NO_UNIT, or the status of an incomplete form
+    rows: int  # the number of rows in doubt
     # The headings of the columns that the answer changes; empty if no measurement was found.
     qualified: tuple[str, ...]
     unit: str = ""  # the unit that they should have; '' for a form
-    is_by_position: bool = False  # the heading of the units names no measurement
+    # Whether the heading names no measurement, so that the column before it is assumed.
+    is_by_position: bool = False
 
     @property
     def finding(self) -> str:
@@ -99,7 +100,8 @@ def qualifier_doubts(
 ) -> list[QualifierDoubt]:
     """Return the open questions about a job's `columns`, which are keyed by their headings.
 
-    `cells` is the whole table, `as_meant`. The job need not have the qualifiers themselves."""
+    `cells` has all columns of the table, after `own_codes.as_meant`. The job need not have the
+    qualifiers themselves."""
     used = {heading: column for heading, column in columns.items() if column.kind not in UNSEEN}
     doubts = [*_unit_doubts(cells, used, own), *_form_doubts(cells, used)]
     answers = by_column(own.values, {doubt.heading for doubt in doubts}, own)
@@ -107,7 +109,9 @@ def qualifier_doubts(
 
 
 def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
-    """Whether the owner has said that the cell changes nothing. A mistyped answer does not."""
+    """Whether the owner has recoded the cell to itself or to the expected unit, which says that it
+    changes nothing. Any other recoding may be mistyped, and leaves the question open.
+    """
     meanings = {
         folded(value) for value, word in word_pairs(words) if folded(word) == folded(doubt.cell)
     }
@@ -117,7 +121,7 @@ def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
 def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], dict[str, int]]]:
     """Yield each column of units: its heading, its measurements, and the rows of each unit.
 
-    Measured rows with a blank unit come last, as NO_UNIT."""
+    Rows that have a measurement but no unit are counted last, under NO_UNIT."""
     headings = list(cells)
     for heading, column in cells.items():
         if _has_units(heading, column, headings) and (units := _count_units(column)):
@@ -135,8 +139,10 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
 
 
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
+    """Whether a column states the units of another column."""
     if cells.numbers is not None:
-        # Codes, as in REDCap's raw export. But alcohol_units is a count, and unit is a ward.
+        # REDCap's raw export writes units as small codes. Require a heading such as weight_unit,
+        # because "alcohol_units" is a count, and a bare "unit" is a ward.
         is_named = re.match(".+unit(?!s)", plain(heading)) is not None
         if not is_named or not qualifiers.named_measurements(heading, headings):
             return False
@@ -148,7 +154,7 @@ def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
         is_temperature = any("temp" in plain(name) for name in (heading, *measurements))
         if is_temperature and len(texts) > 1 and TEMPERATURES.issuperset(texts):
             return True
-        # Wards are called A and B, which are units too.
+        # A single letter counts only if the heading names a measurement: "A" may be a ward.
         units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]
         return bool(units) and (is_named or 2 * len(units) >= len(texts))
     return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
@@ -181,11 +187,13 @@ def _unit_doubts(
             name for name in measurements if name in used and used[name].kind == "number"
         )
         is_by_position = not qualifiers.named_measurements(heading, list(cells))
-        # Units matter unless their heading names numbers that the job does not use.
+        # Skip the units if their heading names measurements that the job does not use.
         if not qualified and measurements and not is_by_position:
             continue
+        # All rows should have the unit that the measurement's heading or the job states. The most
+        # frequent unit is wanted instead if neither states one, if the units are numeric codes, or
+        # if the owner converts the whole column with a factor.
         wanted = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
-        # With a factor for the whole column, it is enough that the rows agree with each other.
         if qualified and number(wanted) is None and not by_column(own.factors, qualified, own):
             wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
         for unit, rows in units.items():

@@ -24,16 +24,19 @@ from learner.data.tables.files.cells import Cells, Mask
 from learner.job.own_words import BOXES_UNKNOWN, multiple_in
 
 NO_UNIT = "(no unit)"  # in an owner's answer, this stands for the blank cells among units
-# These four are for `plain` headings. The last forms are CDISC's LBORRESU and LBSTRESU.
+# The next four patterns match headings after `plain`: in lower case, and without separators.
 UNIT_WORD = "units?|uom|einheit|unité|unidad|unità|eenheid"
+# The group is the measurement in glucose_unit, unit_of_glucose, or CDISC's LBORRESU and LBSTRESU.
 UNIT_HEADING = re.compile(rf"(.*?)(?:{UNIT_WORD})|(?:{UNIT_WORD})(?:of)?(.+)|(..(?:or|st)res)u")
+# What a measurement's heading may have in addition, as in glucose_value.
 VALUE_ENDING = "(value|val|num|result|wert|sys|dia|systolic|diastolic|(?<=stres)[nc])?"
 # In a laboratory's export, such columns may stand between a measurement and its unit.
 ANNOTATION = re.compile(
     r".*(flag|comment|method|specimen|interpretation)s?"
     r"|(range|ref(erence)?)(range)?(low|high|lower|upper)?"
 )
-# In REDCap's raw export, and in that with labels, where the reader numbers the equal headings.
+# REDCap's headings, in its raw export and in its export with labels. In the latter, every status
+# is called "Complete?", and our reader adds the column's number.
 FORM_STATUS = re.compile(r".+_complete|Complete\?( \(column \d+\))?")
 CHECKBOX = re.compile(r".+___\w+|.*\(choice=.*\)", re.DOTALL)
 
@@ -48,8 +51,8 @@ def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
     name = plain(qualifier)
     if re.fullmatch(UNIT_WORD, name):
         return _adjacent_values(qualifier, headings)
-    # The measurement's heading lacks the word for unit, wherever that stands. Try both readings
-    # of an s after it, as in unit_sodium.
+    # Remove the word for unit, wherever it stands: weight_unit_v1 names weight_v1. Without
+    # separators, unit_sodium also reads as "units" and "odium", so try both ways to cut it.
     patterns = []
     for word in re.finditer(UNIT_WORD, name):
         stem = re.escape(name[: word.start()])
@@ -65,8 +68,9 @@ def named_measurements(qualifier: str, headings: Sequence[str]) -> list[str]:
 
 
 def _adjacent_values(qualifier: str, headings: Sequence[str]) -> list[str]:
-    """Return what a bare `unit` names: headings such as result right before it, or else a value
-    right after it. Any other result or pressure is a variable of its own."""
+    """Return the measurements of a column that is just called "unit": the headings such as "result"
+    or "systolic" right before it, or else a heading "value" right after it. Further away, such a
+    heading is a variable of its own."""
     values: list[str] = []
     for heading in reversed(_before(qualifier, headings)):
         if not re.fullmatch(VALUE_ENDING, plain(heading)):
@@ -87,7 +91,7 @@ def _before(qualifier: str, headings: Sequence[str]) -> list[str]:
 
 
 def is_blank(cell: str) -> bool:
-    """Whether a cell in a column of units states none."""
+    """Whether a cell in a column of units is empty, or has a word for a missing value."""
     return is_missing(cell) or is_missing_word(cell)
 
 
@@ -116,16 +120,17 @@ def unfilled_rows(columns: Mapping[str, Cells], status: str, cell: str) -> Mask:
 
 
 def changes_others(heading: str, cell: str, meaning: str, headings: Sequence[str]) -> bool:
-    """Whether a recoding answers for a qualifier. '2 x daily' may just be a category's value."""
+    """Whether the owner's recoding of `cell` to `meaning` is an answer about a qualifier."""
     if meaning == BOXES_UNKNOWN:
         return FORM_STATUS.fullmatch(heading) is not None
     if cell == NO_UNIT:
         return meaning != NO_UNIT
     if multiple_in(meaning) is None:
         return False
+    # A meaning such as '18 x mg/dL' converts only units: '2 x daily' may be a category's value.
     return is_unit_heading(heading, headings) or is_quotient(cell)
 
 
 def is_quotient(cell: str) -> bool:
-    """Whether a cell is a unit such as mg/dL. M, PA or the genotype A/G may mean anything."""
+    """Whether a cell is surely a unit, as mg/dL is. M, PA and A/G may mean something else."""
     return "/" in cell and cell[0].islower() and is_unit(cell)

@@ -38,7 +38,6 @@ def samples(fitted: MatchedTable, encoding: CellEncoding | None = None) -> Sampl
     removes the values from `fitted`. Raises ValueError if no row is left.
     """
     targets = [name for name, column in fitted.columns.items() if column.predict]
-    # A row is usable if it has a value in every predicted column. Missing values are NaN.
     usable: Mask = numpy.ones(len(fitted.values[targets[0]]), numpy.bool_)
     for name in targets:
         usable &= ~numpy.isnan(fitted.values[name])
@@ -81,7 +80,6 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
     """Build the model's inputs for the `usable` rows, float32 [n, inputs]. This removes the values
     from `fitted`. Raises LearnerError (data).
     """
-    # Find the number of inputs, and check that x, with 4 bytes for each value, fits into memory.
     column_rules: rules.Columns = {name: as_rule(column) for name, column in fitted.columns.items()}
     if encoding is not None:
         column_rules = rules.with_features(column_rules, encoding.width)
@@ -102,8 +100,8 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
     # Store x in column-major order, because it is filled column by column. Strided writes into a
     # large table take much longer.
     x = numpy.zeros((width, int(usable.sum())), numpy.float32).T
-    # Each column of the table fills the inputs x[:, begin:end]. The columns that the job's base
-    # reads (`by_base`) are collected in `encoded`, and get their features at the end.
+    # The columns that the job's base reads get their features together, at the end, so that each
+    # distinct text is encoded only once.
     begin = 0
     are_all = bool(usable.all())
     encoded = []
@@ -124,10 +122,7 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
 
 
 def _targets(fitted: MatchedTable, names: list[str], usable: Mask) -> Any:
-    """Build the targets: class numbers, standardized numbers, labels of 0 or 1, or (time,
-    event).
-    """
-    # A survival task: each target is (the time, whether the event happened).
+    """Build y: class numbers, standardized numbers, labels of 0 or 1, or (time, event)."""
     if pair := events.time_and_event(fitted.columns):
         time, state = (fitted.values.pop(name)[usable] for name in pair)
         happened = events.happened(fitted.columns[pair[1]], state)
@@ -145,6 +140,5 @@ def _targets(fitted: MatchedTable, names: list[str], usable: Mask) -> Any:
             y[:, place] /= column.spread
         elif column.kind == "number":
             y[:, place] = (y[:, place] - column.typical) / column.spread
-    # A single yes/no or category gives class numbers. Everything else is float32 [n, k].
     is_class = len(names) == 1 and columns[0].kind != "number"
     return y[:, 0].astype(numpy.int64) if is_class else y.astype(numpy.float32)

@@ -34,9 +34,7 @@ from learner.job.settings import Data
 from learner.schema import suggestion
 
 SHOWN_PROBLEMS = 4
-# If the largest class number is at least this, and most smaller numbers do not occur, the targets
-# are probably amounts and not classes.
-MAX_CLASSES = 20
+MAX_CLASSES = 20  # class numbers below this are never suspected of being amounts
 DRAFT = Remedy(
     "gossipd init --data FILE --predict COLUMN writes a job for such a table",
     page="this study needs a number in every cell",
@@ -45,7 +43,7 @@ DRAFT = Remedy(
 
 @dataclass(frozen=True, slots=True)
 class TableSamples:
-    """The samples that a table gives."""
+    """A table's inputs and targets, whether or not the job describes its columns."""
 
     x: Any  # float32 or float64 [n, inputs]
     y: Any  # int64 [n], or float [n] or [n, k]
@@ -67,12 +65,11 @@ def by_columns(
     """
     wanted = job_columns.read(columns)
     table = opened(source, own, preparation=data.preparation if data else NEWEST)
-    # From version WHOLE (4) of the preparation on, a stop prevents training.
     is_strict = data is not None and data.preparation >= WHOLE
     fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
         raise does_not_fit(source, fitted.problems, own)
-    # `of_cells` turns the cells of texts and pictures into features. Pictures are encoded first.
+    # The base encodes texts on demand. Pictures are encoded now, and then looked up by their paths.
     of_cells: CellEncoding | None = encoding
     if picture_inputs.columns_of(fitted):
         if encoding is None or data is None:
@@ -113,7 +110,6 @@ def _with_settings_file(message: Message, own: OwnTable) -> Message:
 
 
 def _notes(table: Table, fitted: MatchedTable) -> tuple[Message, ...]:
-    """Return the notes from reading the table, and those from matching its columns."""
     return (*map(Message, table.notes), *(note.with_column() for note in fitted.notes))
 
 
@@ -153,8 +149,7 @@ def _errors_of(source: str, own: OwnTable) -> Iterator[None]:
     except OSError as error:
         raise LearnerError("data", f"{source}: {error.strerror or error}", UNREADABLE) from error
     except Unclear as error:
-        # `Unclear` means that the file cannot be interpreted. Its extension may show that it is no
-        # table, but a type of file that needs the owner's own script.
+        # The extension may show that the file is no table, and needs the owner's own script.
         if (what := by_suffix(Path(source))) in FOR_SCRIPTS:
             raise LearnerError(
                 "data", what.prefixed(f"{source}: such files are "), UNREADABLE
@@ -168,13 +163,13 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     """Return the samples of a table of plain numbers. The columns that `data.options.target` names
     are y; the others are x, in the file's order. Raises LearnerError (data).
 
-    There are two readers. The reader that belongs to the job's version of the preparation is tried
-    first, so that a run keeps its rows. The other reader gets the files that the first one refuses.
+    Version 1 of the preparation reads with `_as_written`, and later ones with `_interpreted`. The
+    job's own reader is tried first, so that a run keeps its rows. If it refuses the file, the other
+    one is tried.
     """
     wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
     is_version_1 = data.preparation == AS_STORED
-    # `_as_written` is the reader of version 1 (AS_STORED), and `_interpreted` is the later one.
     table = _as_written(source, names) if is_version_1 else None
     try:
         table = table or _interpreted(source, names, data, own)
@@ -272,7 +267,7 @@ def _empty_cells_error(source: str, table: Table, name: str) -> LearnerError:
 
 def _check_class_numbers(source: str, name: str, values: Any) -> tuple[Message, ...]:
     """Return a note if most class numbers up to the largest do not occur. Raises LearnerError
-    (data) if hardly any value occurs twice: such values, like prices, are not classes.
+    (data) if the values also seldom repeat: such values, like prices, are not classes.
     """
     different = numpy.unique(values)
     if not len(different) or different[-1] < max(MAX_CLASSES, 2 * len(different)):

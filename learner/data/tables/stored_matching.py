@@ -33,8 +33,8 @@ def stated_unit(heading: str, cells: Cells, entry: Entry) -> str:
 
 def outdated(table: Table, own: OwnTable, codebook: Mapping[str, Entry]) -> dict[str, str]:
     """Find the columns whose heading or unit has changed since the matching was accepted. Return a
-    description of each change, by the column's name in the job. The matching must not be applied to
-    `own` yet.
+    description of each change, by the column's name in the job. Pass `own` as it is before
+    `for_table` has applied the matching.
     """
     if not own.has_matching_for(table.columns):
         return {}

@@ -34,12 +34,7 @@ from learner.data.tables.unread_amounts import MAX_NUMBER
 from learner.job.columns import DATE_NUMBERS, Column
 from learner.schema import toml_value
 
-# The numbers seem to have another unit in two cases:
-# - their median is more than FAR_SPREADS spreads from the typical value, and also differs from it
-#   by a factor of FACTOR;
-# - their mean and their spread both differ from the job's by a factor of FAR_TIMES, and these two
-#   factors agree within a factor of SIMILAR_TIMES. Another unit scales both alike.
-# The ages in a ward of old patients fit neither case.
+# The limits of `other_unit`. The ages in a ward of old patients stay within them.
 FAR_SPREADS = 3.0
 FACTOR = 2.0
 FAR_TIMES = 5.0
@@ -77,9 +72,7 @@ def placeholder_dates(dates: Numbers) -> Mask:
 
 
 def known_sample(values: Numbers) -> Numbers:
-    """Sample about ENOUGH of the numbers, without those that are missing or too large to compute
-    with.
-    """
+    """Sample at most ENOUGH numbers, without those that are missing or too large for float32."""
     some = values[:: len(values) // ENOUGH + 1]
     return some[abs(some) <= MAX_NUMBER]
 
@@ -114,12 +107,12 @@ def other_unit(known: Numbers, column: Column) -> str:
             low, high = numpy.quantile(known[known > 0], [0.2, 0.8])
             is_far = not low <= typical <= high
     else:
-        # The first case described at FAR_SPREADS: the median is far off.
+        # One sign of another unit: the median is far off, both in spreads and by a factor.
         is_far = abs(median - typical) > FAR_SPREADS * spread and not 1 / FACTOR < ratio < FACTOR
         mean = float(known.mean())
         own_spread = float(known.std())
-        # The second case: mean and spread are scaled alike. This needs enough rows, numbers that
-        # vary, and a mean with the sign of the typical value.
+        # The other sign: the mean and the spread are both far off, and by about the same factor,
+        # because a unit scales both alike.
         if not is_far and len(known) >= MIN_COMPARED_ROWS and own_spread and mean * typical > 0:
             times = mean / typical
             spread_ratio = own_spread / spread
@@ -139,7 +132,7 @@ def fitting_end(known: Numbers, column: Column) -> str:
     """Return 'first' or 'last' if only the rows at that end of the table seem to have the job's
     unit, as after a change of the unit. Otherwise return ''.
     """
-    # Each end is a tenth of the rows, but at least MIN_COMPARED_ROWS. The ends must not overlap.
+    # The two ends must not overlap.
     if (end_rows := max(MIN_COMPARED_ROWS, len(known) // 10)) > len(known) / 2:
         return ""
     # In a table that is sorted by this column, the ends differ anyway. So require a jump by more
@@ -153,14 +146,12 @@ def fitting_end(known: Numbers, column: Column) -> str:
     ends = {"first": known[:end_rows], "last": known[-end_rows:]}
     fitting = [end for end, some in ends.items() if not other_unit(some, column)]
     low, high = sorted(abs(middle(some, column)[0]) for some in ends.values())
-    # Exactly one end must fit, and the two ends' medians must differ by more than FACTOR.
     return fitting[0] if len(fitting) == 1 and high > FACTOR * low else ""
 
 
 def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
     """Whether two sorted lists of different numbers seem to be codes of the same answers: 0 and 1
     beside 1 and 2, or 0 to 3 beside 1 to 4."""
-    # Both lists must have equally many answer codes, at least two, and must differ.
     if not 2 <= len(own) == len(jobs) or [*own] == [*jobs] or not are_answers([*own, *jobs]):
         return False
     # Any two different pairs are suspicious. Longer lists must be shifted by exactly 1.
@@ -182,8 +173,7 @@ def may_be_other_coding(own: Sequence[float], column: Column) -> bool:
         return len(own) == 2 and not column.log_around and not own[0] <= column.typical <= own[1]
     if len(jobs) < 2 or not are_answers(jobs):
         return False
-    # The owner's codes seem shifted by 1: they begin one below the job's and end earlier, or they
-    # end one above the job's and begin later.
+    # The owner's codes may be shifted by 1, as with 0, 1 or with 3, 4 beside the job's 1, 2, 3.
     is_lower = own[0] == jobs[0] - 1 and own[-1] < jobs[-1]
     return is_lower or (own[-1] == jobs[-1] + 1 and own[0] > jobs[0])
 
@@ -288,9 +278,7 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
 
 
 def _is_constant_a_code(code: float, rows: int, column: Column) -> bool:
-    """Return whether `code`, the only number in a column of `rows` rows, is probably a missing
-    code.
-    """
+    """Whether `code`, the only number in a column of `rows` rows, is probably a missing code."""
     # With few rows, or if the job expects few or constant numbers, a constant is not surprising.
     # Then only a number of magnitude 9 or more, which the job does not list, is a code.
     if rows < MIN_COMPARED_ROWS or column.levels or not column.spread:
@@ -338,22 +326,16 @@ def _is_below(code: float, count: int, rest: Numbers, counts: Places) -> bool:
 def _are_zeros_codes(count: int, rest: Numbers, counts: Places) -> bool:
     """Whether zeros stand for missing values: there are more than a few, and the other values stay
     far from 0, as a blood pressure does."""
-    # The column must be a measurement, with zeros in at least 3 rows, and in at least 1 row for
-    # every 200 other rows.
     if len(rest) < MEASURED or count < max(3, counts.sum() / 200):
         return False
     mean = numpy.average(rest, weights=counts)
     spread = math.sqrt(numpy.average((rest - mean) ** 2, weights=counts))
-    # The smallest other number is not near 0, and 0 is more than 3.5 spreads below the mean.
     return bool(rest[0] > mean / 4 and mean > 3.5 * spread)
 
 
 def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> Message:
-    """Ask an owner whether the `codes` are missing values. `codes` has the number of rows of
-    each.
-    """
-    # The question has two answers. Each is worded three times: for the configuration file, for the
-    # page, and as flags of the command line. First answer: the codes are missing values.
+    """Ask an owner whether the `codes`, given with their numbers of rows, are missing values."""
+    # Each answer is worded for the configuration file, for the page, and as command-line flags.
     column = toml_value(name)
     listed = f"[{', '.join(codes)}]" if are_numbers else toml_value(list(codes))
     as_missing = FlagAnswer(
@@ -362,7 +344,7 @@ def code_question(name: str, codes: Mapping[str, int], *, are_numbers: bool) -> 
         field="missing",
         flags="if so, give " + shell.join(["--missing", f"{name}={','.join(codes)}"]),
     )
-    # Second answer: the values are real. The owner says so by mapping each to itself.
+    # The owner confirms a value as real by mapping it to itself.
     pairs = ", ".join(f"{toml_value(code)} = {toml_value(code)}" for code in codes)
     recodings = []
     for code in codes:

@@ -25,9 +25,9 @@ class MatchedTable:
     columns: Mapping[str, Column]
     problems: list[Problem] = field(default_factory=list)
     notes: list[Note] = field(default_factory=list)
-    # For each column that the model reads or predicts: float64 [n], with NaN for a missing value. A
-    # category has the index of each value among the job's `values`, followed by its hash `buckets`,
-    # or −1 for any other value. A text has a hash.
+    # For each column that the model reads or predicts: float64 [n], with NaN for a missing value.
+    # A text has a hash. A category has the index of its value in `Column.values`. An unlisted value
+    # has len(Column.values) plus its hash bucket, or −1 if the column has no buckets.
     values: dict[str, Numbers] = field(default_factory=dict)
     # The cells of the columns of texts or pictures.
     texts: dict[str, Cells] = field(default_factory=dict)
@@ -40,8 +40,7 @@ class MatchedTable:
     keys: Digests | None = None  # a hash of each row, if its pictures identify it
     account: Account = field(default_factory=Account)
     stops: list[losses.Stop] = field(default_factory=list)
-    # Questions about cells such as "90+", which state an amount but are no number. Until the owner
-    # answers, these cells are read as before.
+    # Questions about cells such as "90+", which state an amount but are no number.
     questions: list[Problem] = field(default_factory=list)
     qualifier_doubts: list[QualifierDoubt] = field(default_factory=list)  # each has a note too
     emptied: list[str] = field(default_factory=list)  # inputs that have values only in dropped rows

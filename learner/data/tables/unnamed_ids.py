@@ -43,8 +43,8 @@ COMPARED_COLUMNS = 60
 COMPARED_PAIRS = 5000
 # This many rows are enough to reject most columns of a long table.
 FIRST_ROWS = 5000
-# A column agrees with an id if the rows of one id differ in it less often than this fraction of
-# what chance gives. That allows for a birthday between two visits, and for mistakes.
+# A column counts as constant within an id if the id's rows differ in it less often than this
+# fraction of what chance gives. That allows for a birthday between two visits, and for mistakes.
 AGREEMENT = 0.1
 # Rows with neighbouring ids count as unrelated ("strangers") in a column if they differ about as
 # much as two random rows, within this fraction. In a function of the id they hardly differ, and in
@@ -76,8 +76,7 @@ class UnnamedId:
 
     column: Repeating
     agreeing: tuple[str, ...]  # the columns in which rows with the same id agree
-    # Whether the evidence is strong: the values also look like assigned ids, and the rows agree in
-    # many columns.
+    # Whether the evidence is strong: the values look like assigned ids, and many columns agree.
     is_plain: bool
 
 
@@ -110,8 +109,7 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     for suspect in likeliest_first:
         name = suspect.column.name
         ranks = candidates[name]
-        # The accepted ids within which this column is constant. The one with the fewest values is
-        # used, and `rows` gets the first row of each of its values.
+        # If the column is constant within several accepted ids, use the one with the fewest values.
         finer = [other for other in accepted_ranks if _is_constant_within(ranks, other)]
         if finer:
             _, rows = numpy.unique(min(finer, key=numpy.max), return_index=True)
@@ -144,14 +142,13 @@ class _Comparison:
         """Test whether the column `name`, which has these `ranks`, is an id. Only the given `rows`
         are used. Return the evidence, or None.
         """
-        # 1. Choose pairs of rows.
         if (pairs := _pairs_of_rows(ranks, rows)) is None:
             return None
         same_id_pairs, neighbour_pairs, random_pairs = pairs
 
-        # 2. Test each other column; the masks below have one entry for each column. A column
-        # *agrees* with the id if it varies enough to be judged, is nearly constant within an id,
-        # and differs between neighbouring ids about as much as between random rows.
+        # The masks below have one entry for each compared column. A column *agrees* with the id if
+        # it varies enough to be judged, is nearly constant within an id, and differs between
+        # neighbouring ids about as much as between random rows.
         same_id_differences = self._differences(same_id_pairs)
         neighbour_differences = self._differences(neighbour_pairs)
         neighbour_mean = _mean(neighbour_differences)
@@ -175,8 +172,6 @@ class _Comparison:
         if not agrees.any():
             return None
 
-        # 3. Weigh the evidence. Either many columns agree, or the values themselves look like ids.
-        # With both, the evidence is strong (`is_plain`).
         cells = self._table.columns[name]
         column = Repeating(name, int(ranks.max()) + 1, int((ranks >= 0).sum()))
         agreeing = tuple(self._names[place] for place in numpy.flatnonzero(agrees))
@@ -191,7 +186,9 @@ class _Comparison:
         return UnnamedId(column, agreeing, is_plain=agrees_widely and is_like_ids)
 
     def _differences(self, pairs: numpy.ndarray) -> Matrix:
-        """Return [columns, pairs]: how far two rows' ranks are apart, at most 1 for texts."""
+        """Return how far each pair's ranks are apart, [columns, pairs]. Texts have no order, so
+        they give 0 or 1. An empty cell gives NaN.
+        """
         first, second = pairs
         distances = abs(numpy.array([ranks[first] - ranks[second] for ranks in self._ranks], float))
         return numpy.where(self._is_number[:, None], distances, numpy.sign(distances))
@@ -226,7 +223,6 @@ def _pairs_of_rows(
 
 
 def _sample_pairs(pairs: numpy.ndarray) -> numpy.ndarray:
-    """Thin out pairs, [2, n], evenly to at most COMPARED_PAIRS."""
     return pairs[:, :: pairs.shape[1] // COMPARED_PAIRS + 1]
 
 
@@ -238,7 +234,6 @@ def _mean(differences: Matrix) -> Numbers:
 
 
 def _ranks(cells: Cells) -> Places:
-    """Number a column's different values in their order, from 0; -1 for an empty cell."""
     if cells.numbers is not None and (abs(cells.numbers) >= EXACT).any():
         cells = cells.as_texts  # with all digits
     keys: numpy.ndarray
@@ -262,7 +257,7 @@ def _names_something_else(heading: str) -> bool:
 
 
 def _forms_small_groups(cells: Cells) -> bool:
-    """Return whether a column has texts or whole numbers, each in a few rows, and no times."""
+    """Whether each value is in a few rows only, and the values are no dates, years or fractions."""
     if cells.numbers is None:
         # Dates are no ids. A text of digits alone may be an id, even if it could be read as a date.
         if any(days(text) is not None and not text.isdecimal() for text in cells.texts[:MIN_IDS]):

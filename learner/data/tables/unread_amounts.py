@@ -25,8 +25,8 @@ from learner.schema import toml_value
 MAX_NUMBER = float(numpy.finfo(numpy.float32).max)  # models compute in float32
 MAX_WORDS = 5  # a longer cell is a remark
 MAX_ASKED = 5  # the most distinct cells of a column in one question
-# Matches a cell with digits that is a number with an open end, a range, or a number beside a word
-# of any language. Typing errors such as 1..5 or 7O do not match.
+# For a cell with digits. It matches an open end (90+), a range (5-10), or a word of any language
+# beside the number. Typing errors such as 1..5 or 7O do not match.
 WITH_NUMBER = re.compile(rf"[{LIMITS}]|\d ?\+|\d ?[-–~] ?\d|~ ?\d|[^\W\d_]{{2}}|[^\x00-\u024f]")
 # Matches a cell without digits that still states an amount.
 WITHOUT_NUMBER = re.compile(
@@ -61,9 +61,7 @@ def _may_be_amount(text: str) -> bool:
 
 
 def amount_question(name: str, amounts: Mapping[str, int]) -> Message:
-    """Ask an owner what the cells in `amounts` stand for. `amounts` has the number of rows of
-    each.
-    """
+    """Ask an owner what the cells stand for. `amounts` is the result of `unread_amounts`."""
     shown = [f"{text} ({counted(rows, 'row')})" for text, rows in amounts.items()]
     finding = f"{named(shown, MAX_ASKED)} may mean an amount, but cannot be used as a number"
     asked = list(amounts)[:MAX_ASKED]

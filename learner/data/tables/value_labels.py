@@ -19,8 +19,9 @@ def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells |
     """Replace the job's labels in the cells by the job's values. Return None if the cells have no
     such labels.
 
-    A file of SPSS or Stata has its own labels, which take priority over its codes. The owner's
-    words take priority over both.
+    A file of SPSS or Stata has its own labels (a `legend`), and then these are compared with the
+    job's, not its codes. The owner's words take priority: they are never replaced, and they turn
+    this function off for a column with a legend.
     """
     texts = cells if cells.labelled is None else cells.labelled
     own = {*map(folded, own_words)}
@@ -29,6 +30,7 @@ def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells |
     values = {
         word: value for word, value in values_by_label(as_rule(column)).items() if word not in own
     }
+    # The cells that may be labels: the job's labels, and all other texts that are no numbers.
     words = {
         text: rows
         for text, rows in texts.counts.items()
