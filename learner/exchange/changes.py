@@ -1,17 +1,12 @@
 """Encodes the largest changes of a model compactly, for top-k compression (`top_k`).
 
 A change is a place and the difference there. Places are sorted. The setting `gossip.wire` selects
-one of two encodings.
+one of two encodings:
+- `topk` (class `Pairs`) takes 32 bits for a change;
+- `sparse` (class `Signs`) takes about 6 bits if a tenth of the values is sent, and 10 bits with a
+  hundredth.
 
-With `topk` (class `Pairs`), a change takes 32 bits. The encoding has the number of changes in each
-block of 65,536 values, and then for each change its place in the block (uint16) and the difference
-(bfloat16).
-
-With `sparse` (class `Signs`), a change takes about 6 bits if a tenth of the values is sent, and 10
-bits with a hundredth. The places have the Elias-Fano code: the lower bits of each place are written
-out, and the higher bits are given as the number of changes in each block, in unary. Only the sign
-of a difference is sent. Its magnitude is the mean over 256 changes, a bfloat16. The rounding error
-is not lost: it remains as a difference to the public copy, and is sent later.
+The rounding error is not lost: it remains as a difference to the public copy, and is sent later.
 """
 
 from __future__ import annotations
@@ -44,9 +39,8 @@ class Encoding(Protocol):
 
 
 class Pairs:
-    """The encoding of `topk`. Each change is a pair of 16-bit numbers, in one word:
-
-    | a count for each block | (place in the block, difference) for each change |
+    """The encoding of `topk`. It has the number of changes in each block of BLOCK values, and then
+    one word for each change: its place in the block (uint16), and its difference (bfloat16).
     """
 
     def __init__(self, values: int, count: int) -> None:
@@ -79,6 +73,10 @@ class Pairs:
 class Signs:
     """The encoding of `sparse`: Elias-Fano coded places, and the signs of the differences.
 
+    A difference is decoded as its sign times the mean magnitude of PER_MAGNITUDE successive
+    changes, a bfloat16. Of a place, the lower bits are written out. The higher bits name its block,
+    and are given as the number of changes in each block, in unary.
+
     For example, take the places [1, 3, 9, 14] among 16 values. With 2 lower bits, a block has 4
     values. So the places are in the blocks [0, 0, 2, 3], and their lower bits are [1, 3, 1, 2]. The
     unary code has a 1 for each change in a block, and then a 0: 110 0 10 10.
@@ -104,7 +102,7 @@ class Signs:
         unary[(places >> self._low_bits) + torch.arange(self._count)] = True
         # [count, low_bits] of 0 or 1, the least significant bit first.
         lower_bits = places[:, None] >> torch.arange(self._low_bits) & 1
-        # The mean magnitude of each PER_MAGNITUDE changes. The last group may be shorter.
+        # The last group of magnitudes may be shorter than the others.
         magnitudes = (
             pad(differences.abs(), (0, -self._count % PER_MAGNITUDE)).view(-1, PER_MAGNITUDE).sum(1)
         )
@@ -135,7 +133,6 @@ class Signs:
         one_bits = unary.nonzero()[:, 0]
         if len(one_bits) != self._count:
             return None
-        # Change number i in block b has set bit b + i.
         blocks = one_bits - torch.arange(self._count)
         lower = lower_bits.view(self._count, -1).long() << torch.arange(self._low_bits)
         places = (blocks << self._low_bits) + lower.sum(1)
@@ -143,9 +140,6 @@ class Signs:
 
 
 def _checked(places: Tensor, differences: Tensor, values: int) -> tuple[Tensor, Tensor] | None:
-    """Return the changes if the places are increasing and in range, and all differences are finite.
-    Otherwise return None.
-    """
     if int(places[-1]) >= values or bool((places[1:] <= places[:-1]).any()):
         return None
     return (places, differences) if bool(differences.isfinite().all()) else None

@@ -73,7 +73,7 @@ class Int8:
     """
 
     # If true, all pieces of a message use the same random numbers. That has no bias either, and is
-    # much faster, because drawing the numbers takes longer than the rest.
+    # much faster, because drawing them is the slowest part of encoding.
     reuses_noise: bool = False
     seed_offset: int = 0  # so that two fields of a message are rounded independently
 
@@ -124,14 +124,14 @@ def is_finite(vector: Vector, size: int) -> bool:
         case ScaledBlocks():
             # No integer exceeds 128 in magnitude, so it is enough to check the scales.
             return finite_rows(128 * vector.scales.T)[0]
-        case Chain():  # several vectors, one after the other
+        case Chain():
             return all(is_finite(link, count) for count, link in vector.links)
         case _:
             return all(finite_rows(vector[part][None])[0] for part in pieces(0, size))
 
 
 def _blocks(part: slice) -> slice:
-    """Return the blocks that have these values."""
+    """Convert a range of values to the range of the blocks that cover it."""
     return slice(part.start // BLOCK, -(-part.stop // BLOCK))
 
 

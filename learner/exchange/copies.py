@@ -6,7 +6,7 @@ changes of its copy (`top_k`).
 Rules kept here:
 - all holders of a copy add the same changes in the same order, so their copies are equal in every
   bit. Therefore the mean of all models stays the same;
-- the daemon says what arrived: a whole copy, or the changes of the last rounds. If a round is
+- a neighbour sends either its whole copy, or the changes of one or more last rounds. If a round is
   repeated, its changes are not added again;
 - with `sparse`, all copies begin as the initial model, which every peer has. So a whole copy is
   sent only after a model was replaced;
@@ -48,11 +48,11 @@ class Copies:
         )
         self._mixer = Mixer(algorithm, layout.values)
         self.message_bytes = self._top_k.changes_bytes
-        # The message with which all copies begin, float32 [m]; None for each peer's first one.
+        # With `sparse`, the initial model, float32 [m]. With `topk`, None: each copy begins with
+        # its peer's first message.
         start = algorithm.as_message()[0] if gossip.wire == "sparse" else None
         self._start = start
-        # This peer's own public copy. It is None until the first message of a model, which is sent
-        # whole.
+        # This peer's public copy; None if the next message must be sent whole.
         self._own = None if start is None else Copy(start.clone(), NO_PLACES)
         self._sent = torch.empty(0)  # the last changes, int32 [words]
         self._sent_round = 0  # the round of those changes
@@ -87,7 +87,9 @@ class Copies:
         return self._sent_round, self._top_k.encode(self._own, self._sent)
 
     def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
-        """Update the senders' copies, and mix them with this peer's copy."""
+        """Update the senders' copies, and mix them with this peer's copy. What this peer has not
+        sent yet is added to the result, and so stays in its model.
+        """
         assert self._own is not None
         received = {}
         for other in others:
@@ -135,8 +137,7 @@ class Copies:
         peer has, or are invalid.
         """
         changes = part.view(-1, self.message_bytes // 4)
-        # If these are the changes of all rounds from 1 on, the copy can be built from the initial
-        # model.
+        # The changes of all rounds from 1 on apply to the initial model.
         if self._start is not None and len(changes) == round:
             self._theirs[peer] = 0, Copy(self._start.clone(), NO_PLACES)
         if peer not in self._theirs:

@@ -10,8 +10,8 @@ multiplied by Student's t for its degrees of freedom. The root of the sum of the
 conservative confidence margin for the mean (Banerjee, Sankhyā 1961).
 
 A run makes any number of tests, of any number of neighbours. Test number m may be wrong with the
-probability ERROR_RATE · (1/√m − 1/√(m + 1)). These probabilities sum to ERROR_RATE. So the bound
-holds at all times and for all neighbours together, however the tests depend on each other.
+probability ERROR_RATE · (1/√m − 1/√(m + 1)). These probabilities sum to ERROR_RATE. So the
+chance of any wrong test in a run is at most ERROR_RATE, however the tests depend on each other.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class Mean:
     @classmethod
     def of(cls, gains: Tensor, groups: Tensor | None) -> Mean:
         """Compute the mean of gains [rounds, n]. `groups`, int64 [n], has the group of each record.
-        Pass None if the gains are not by record; the result then says nothing about other records.
+        Pass None for gains of the mean loss; the error then covers only the chance of the rounds.
         """
         rounds = torch.arange(len(gains))
         errors = [_error(gains.mean(1), rounds)]
@@ -47,9 +47,7 @@ class Mean:
         return cls(float(gains.mean()), tuple(errors))
 
     def bound(self, tail: float) -> float:
-        """Return the one-sided confidence margin that chance exceeds with the probability
-        `tail`.
-        """
+        """Return the one-sided confidence margin that chance exceeds with probability `tail`."""
         if not all(freedom for _, freedom in self.errors):
             return math.inf
         return math.hypot(*(error * student(tail, freedom) for error, freedom in self.errors))

@@ -12,8 +12,8 @@ Rules kept here:
   be dominated by a few records on which a model is very wrong;
 - harm must also raise the loss. A neighbour that makes an overconfident model more careful lowers
   the probability of the right class, but does no harm;
-- a neighbour with another distribution of classes makes some classes worse and others better. Wrong
-  labels, or pictures of another kind, make no class better. Only that is called harm.
+- harm must also make no class better, as with wrong labels or pictures of another kind. A neighbour
+  with another distribution of classes makes some classes worse and others better.
 """
 
 from __future__ import annotations
@@ -72,7 +72,6 @@ class Losses:
         groups show.
         """
         pairs = (self.y, other.y), (self.groups, other.groups)
-        # Each field must be None in both, or equal in both.
         return all(a is b if a is None or b is None else a.equal(b) for a, b in pairs)
 
     def mean(self) -> Losses:
@@ -122,7 +121,6 @@ class Verdicts:
         if neighbour.comparisons % TEST_EVERY == 0:
             self._tests += 1
             verdict = _verdict(gains, mean, latest, tail_of_test(self._tests))
-            # Harm must also raise the mean loss (see the rules of this module).
             is_only_more_careful = verdict == HARMS and losses_with.mean() <= losses_without.mean()
             neighbour.verdict = UNSURE if is_only_more_careful else verdict
         return Judged(peer, neighbour.verdict, mean.value, margin, len(pairs))
@@ -135,7 +133,7 @@ class Influence:
         self._job = job
         self._algorithm = algorithm
         self._data = data
-        self._objective = Objective.of(job)  # the job's task and loss function
+        self._objective = Objective.of(job)
         # The indices of the held-out records on which the models are compared.
         self._rows = self._choose_records(len(data.y_test))
         self._verdicts = Verdicts()
@@ -149,9 +147,9 @@ class Influence:
         """
         algorithm = self._algorithm
         can_evaluate = self._job.trains_script or len(self._rows) > 0
-        # The formula needs a message that begins with the model. That holds if the first vector is
-        # the model, and either it is the only vector or the message is sent whole. The formula does
-        # not hold for push-sum, whose weights do not sum to 1.
+        # The neighbour's model is read from the beginning of its message. So the model must be the
+        # first of the algorithm's exchanged vectors, and either the only one or sent whole.
+        # Push-sum is excluded, because removing a message needs weights that sum to 1.
         is_single_or_whole = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = (
             algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
@@ -178,14 +176,13 @@ class Influence:
 
     def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
         """Compute the losses without and with a neighbour's `model`, float32 [1, …].
-        To save memory, that tensor is overwritten: it holds this peer's model meanwhile.
+        To save memory, that tensor is overwritten.
         """
         trainer = self._algorithm.trainer
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
             return None
-        # Remove the message from the trainer's model, piece by piece: x + w / (1 − w) · (x − m).
-        # Each piece of m is replaced by the piece of x, so that x can be put back afterwards.
+        # Remove the message from the trainer's model x. `model` keeps x, to restore it afterwards.
         for place, x in edit_pieces(trainer, ranges):
             step = weight / (1 - weight) * (x - model[:, place.in_message])
             model[:, place.in_message] = x
@@ -255,11 +252,8 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
     min_gain = MIN_OF_MEAN_LOSS if has_only_mean_losses else 0.0
     if mean.value > min_gain + mean.bound(TAIL):
         return HELPS
-    # The mean gain is not clearly negative.
     if -mean.value <= min_gain + mean.bound(tail):
         return UNSURE
-    # The neighbour makes the model worse overall. If it improves some class, it probably just has
-    # another distribution of classes.
     return OTHER_CLASSES if any(_improved(gains, records)) else HARMS
 
 

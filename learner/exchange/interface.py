@@ -29,13 +29,14 @@ Mean = TypeVar("Mean", covariant=True)
 
 @dataclass(frozen=True, slots=True)
 class Arrival:
-    """A `Contribution` with its bytes."""
+    """One message of a round: its entry in the command `Mix` (a `Contribution`), and its bytes."""
 
     sender: str
     weight: float
     form: Form
     payload: Buffer
-    own_earlier: Buffer = NO_PAYLOAD  # with `MinusOwnEarlier`
+    # With the form `MinusOwnEarlier`: this peer's earlier message, which is subtracted.
+    own_earlier: Buffer = NO_PAYLOAD
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +62,11 @@ class WeightedMessage:
 
 @dataclass(frozen=True, slots=True)
 class Completed:
-    """The result of a round's mixing."""
+    """The result of a round's mixing. The first three fields are those of `Average`."""
 
-    distance: float | None = None  # how far the models were apart, relative to their norm
-    weights: Mapping[str, float] | None = None  # the final weight of each sender
-    rejected: tuple[str, ...] = ()  # the senders of invalid messages
+    distance: float | None = None
+    weights: Mapping[str, float] | None = None
+    rejected: tuple[str, ...] = ()
     judged: WeightedMessage | None = None  # the contribution of the sender that `Mix.judged` names
     payload: memoryview = NO_PAYLOAD  # in an async job, this peer's next message
 
@@ -89,8 +90,7 @@ class Exchange(Protocol):
         """Do the algorithm's local work. Its message, float32 [1, m], may be the model itself."""
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
-        """Prepare the message of `steps` local steps for sending.
-        Return the payload of LocalDone."""
+        """Prepare the message of `steps` local steps, and return the bytes for the daemon."""
 
     def answer(self, command: SumCommand, payload: Received, done_rounds: int) -> Answer:
         """Carry out a command that only this kind of exchange has."""

@@ -11,7 +11,7 @@ Rules kept here:
   changed in this turn. A weight that is zero at every member becomes exactly zero;
 - each tensor is clamped to the smallest and largest value that any member has in it, so the bounds
   that scripts clamp to still hold;
-- a whole message has the script's weights as they are. So it drops the remainder.
+- a whole message has the script's weights as they are, so the remainder is dropped after it.
 """
 
 from __future__ import annotations
@@ -48,7 +48,9 @@ from learner.protocol.rounds import Encode, TakeJointState
 
 # The name of the remainder in the algorithm's memory, float32 [1, w].
 REMAINDER = "remainder"
-LOW, HIGH, HELD = range(3)  # the rows of `Message.bounds`
+# The rows of `Message.bounds`. HELD is 1 for a tensor that the turn has left equal to the joint
+# model's, such as a frozen layer.
+LOW, HIGH, HELD = range(3)
 
 
 class JointModel:
@@ -61,7 +63,8 @@ class JointModel:
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._digested: Tensor | None = None
-        self._has_start = False  # whether this object has put START into the algorithm's memory
+        # Whether this object has put START, the joint weights, into the algorithm's memory.
+        self._has_start = False
         self.on_model_replaced()
 
     @cached_property
@@ -70,13 +73,16 @@ class JointModel:
         return MessageCode(self.arithmetic)
 
     def on_model_replaced(self) -> None:
-        """A new model, like the initial one, may be the same at all members."""
-        self._is_model_new = True
+        """Forget whether there is a joint model. The next turn may offer the new model as one."""
+        self._is_model_new = True  # until the first turn of this model
         self._is_from_split = False  # see `Message`
-        self._may_be_shared = False  # their digests show whether the members have a joint model
+        # Whether other members may have the same joint weights. Only then is there a `digest`.
+        self._may_be_shared = False
 
     def before_steps(self, *, is_planned: bool) -> None:
-        """Offer a new model as the joint one, unless a checkpoint has brought a joint model."""
+        """Offer a new model as the joint one, unless a checkpoint has brought a joint model. Like
+        the initial model, it may be the same at all members, which their digests will show.
+        """
         if is_planned and self._is_model_new:
             self._ensure_start()
         self._is_model_new = False
@@ -104,6 +110,7 @@ class JointModel:
         self.arithmetic.apply_joint(mean, round)
         self._digested = None
         self._has_start = True
+        # The other kind of mean, from `neighbour_copies`, differs from peer to peer.
         self._may_be_shared = isinstance(mean, _JointMean)
         self._algorithm.memory = without(self._algorithm.memory, REMAINDER)
         if isinstance(mean, _JointMean) and mean.is_of_changes:
@@ -132,10 +139,13 @@ class JointModel:
     def take_state(self, command: TakeJointState, data: Buffer) -> None:
         """Change to the others' joint state, between a turn and `encode`. Raises LearnerError.
 
-        The script's weights stay. The remainder takes the move of the reference instead, so the
-        next message has this turn's steps, plus `own_share` · (old reference − new reference).
-        After a turn alone, `dpsgd` has no old reference, and the weights after the turn stand in
-        for it.
+        A message has weights + remainder − reference, and the script's weights stay. With the new
+        reference alone, it would pull the others back to this peer's old model. So the remainder
+        cancels that pull, except for the fraction `own_share`, which keeps what this peer has
+        learnt during a split. The next message then has this turn's steps, plus
+        `own_share` · (old reference − new reference).
+
+        After a turn alone, `dpsgd` has no old reference. The weights after the turn replace it.
         """
         state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
         self._ensure_start()
@@ -173,7 +183,6 @@ class JointModel:
         )
 
     def _bounds_of(self, weights: Read) -> Floats:
-        """Compute `Message.bounds`."""
         blocks = self.arithmetic.blocks
         start = self.start
         bounds = blocks.map(lambda block: kernels.bounds_of(weights(block), start[block.part]))
@@ -221,7 +230,9 @@ class JointModel:
         return torch.from_numpy(numpy.concatenate(parts))
 
     def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
-        """The sender's model for `influence`: this peer's new model plus (message − mean)."""
+        """Return the sender's model, for `influence`. The round has replaced the reference by now,
+        so compute it as this peer's new model + the sender's changes − the mean changes.
+        """
         if not mean.is_of_changes:
             return message.whole
         algorithm = self._algorithm
@@ -280,12 +291,14 @@ class _JointMean(Mean):
 
         weights.fill(0)
         for (share, message), is_held in terms:
-            if is_held:  # the script has not followed the lookahead there
+            # This member's tensor is still `start`, without the reference's lookahead.
+            if is_held:
                 kernels.add_scaled(weights, start - reference, share)
             else:
                 message.changes.add_to(weights, block, share, reference)
 
-        # The sum has errors of compression and of rounding. Restore what holds at all members.
+        # `weights` now has the mean change, with errors of compression and of rounding. Where all
+        # members have zero, make it minus the reference. Then add the reference, and clamp.
         if any(message.changes.has_zeroed(block) for _, message in self.terms):
             models = [
                 start if is_held else reference + message.changes.values(block, reference)
@@ -295,6 +308,7 @@ class _JointMean(Mean):
         kernels.add_within(weights, reference, self._low[block.tensor], self._high[block.tensor])
 
     def _keep_remainder(self, block: Block, weights: Floats, reference: Floats) -> None:
+        """Update a block: remainder += weights − reference − the changes that were sent."""
         remainder = self.remainder[block.part]
         assert self.own.bounds is not None
         if self.own.bounds[HELD, block.tensor]:

@@ -1,7 +1,8 @@
 """The bytes of the *joint state*: what all members with one joint model have in their memory.
 
-The entries follow each other in the order of `_layout`, without a header. `dpsgd` and a run's first
-turn have only the first one, and a new joint model of `scaffold` has the first three.
+The entries follow each other in the order of `_layout`, without a header. The length shows how many
+there are: one with `dpsgd` and in a run's first turn, three for a new joint model of `scaffold`,
+and otherwise all.
 """
 
 from __future__ import annotations

@@ -12,12 +12,12 @@ From the lowest bits up, their quad is 00, 10, 01, 11, and the second stream is 
 
 Rules kept here:
 - the smallest tensors, such as biases and norms, get the finest step;
-- a level is decoded with its tensor's *unit*, which the sender fits by least squares. So the
-  decoded vector is never further from the true vector than zero is;
+- a level is decoded as level × *unit*. A tensor's unit is not its step: the sender fits it by least
+  squares, so the decoded vector is never further from the true vector than zero is;
 - the change of a weight that has become zero has the level ZEROED, which decodes as minus the
-  reference;
-- a stream is decompressed only if it has the length that the model and the quads imply. So a kernel
-  finds all that it reads, and a message takes little more than 1.25 bytes for each value.
+  reference. So the weight becomes exactly zero at the receivers too;
+- a stream is decompressed only if it has the length that the model and the quads imply. So a forged
+  message cannot make a kernel read past its end, or unpack to much more than 1.25 bytes a value.
 """
 
 from __future__ import annotations
@@ -120,7 +120,8 @@ class LevelCode:
 
         def encode_block(block: Block) -> tuple[Bytes, Levels]:
             values = read(block)
-            # A value that stands for its own weight is never ZEROED.
+            # ZEROED needs a zero weight beside a value that is not zero. So passing the values as
+            # the weights turns it off.
             levels, products, squares = kernels.quantize(
                 values, weights(block) if weights else values, inverse_steps[block.tensor], ROUND_UP
             )
@@ -188,7 +189,8 @@ def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
     shares = counts[counts > 0] / len(in_steps)
     sign_bits = 1 - counts[0] / len(in_steps)
     entropy = float(sign_bits - (shares * numpy.log2(shares)).sum())
-    # zstd needs up to an eighth of a bit more. If nearly all quads are zero, it codes their runs.
+    # zstd needs up to an eighth of a bit more than the entropy. If nearly all quads are zero, it
+    # codes their runs, and the second estimate is the smaller one.
     return min(entropy + 0.125, 1.7 * entropy)
 
 

@@ -124,7 +124,8 @@ def sketch(model: Tensor) -> tuple[float, ...]:
     length = exact_norm(model)
     if not length:
         return (0.0,) * len(FREQUENCIES)
-    # cos(a + b) = cos a cos b − sin a sin b, so the waves of the first piece serve for all pieces.
+    # A value's angle is a + b, with a for the start of its piece and b for its place in the piece.
+    # cos(a + b) = cos a cos b − sin a sin b, so the waves of b are computed once for all pieces.
     frequencies = torch.tensor(FREQUENCIES, dtype=torch.float64)
     angles = frequencies[:, None] * torch.arange(min(len(model), WAVE_VALUES))
     waves = torch.cat([angles.cos(), angles.sin()])

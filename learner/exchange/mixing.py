@@ -1,8 +1,9 @@
 """Mixes a peer's message with its partners' messages.
 
-The result is own + Σ_j w_j (theirs_j − mine_j). Here `own` is this peer's exact message. `mine` and
-`theirs` are the messages as they were sent, perhaps rounded or older. Each partner adds the
-opposite difference, so the mean of all models stays the same.
+The result is own + Σ_j w_j (theirs_j − mine_j). Here `own` is this peer's exact message. `theirs`
+and `mine` are the two messages that the peers have exchanged: `mine` may be rounded (`seen`), or
+older than `own`. Each partner adds the opposite difference, so the mean of all models stays the
+same.
 
 Rules kept here:
 - the rounding error of an encoded message stays in its sender's model;
@@ -45,8 +46,8 @@ class Sent:
     def lasting(self) -> Vector:
         """The message in a form that stays the same when `apply` changes the model.
 
-        A message that is not a tensor is computed lazily from the model, and so would change with
-        it. In that case this is `seen`, which is read from the encoded bytes.
+        A message that is not a tensor is computed lazily from the model, and would change with it.
+        `seen` then replaces it, because that is read from the encoded bytes.
         """
         return self.message if self.seen is None or isinstance(self.message, Tensor) else self.seen
 
@@ -78,8 +79,8 @@ class Difference:
 
 
 def as_if_current(theirs: Vector, *, mine: Vector, own: Vector, not_additive: Ranges) -> Vector:
-    """Shift a neighbour's message by the progress of this peer's model, from the earlier message
-    `mine` to the current one, `own`."""
+    """Return theirs + own − mine: a neighbour's message plus this peer's progress since its earlier
+    message `mine`. Averaging `own` with that adds w · (theirs − mine), and undoes no steps."""
     return WeightedSum([(1.0, Difference(own, mine, not_additive)), (1.0, theirs)])
 
 
@@ -103,14 +104,12 @@ class Mixer:
         round: int,
         seen: Vector | None = None,
     ) -> Mixture:
-        """Mix this peer's message `own` with the `received` messages. `seen` is this peer's message
-        as its receivers have decoded it, or None if the encoding is exact.
-        """
+        """Mix this peer's message `own` with the `received` messages. For `seen`, see `Sent`."""
         algorithm = self._algorithm
         size = self._size
         finite = [is_finite(message, size) for message in received]
         rejected = tuple(row for row, is_kept in enumerate(finite) if not is_kept)
-        if not algorithm.traits.pushes:  # with push-sum, the weight is lost
+        if not algorithm.traits.pushes:
             own_weight += math.fsum(weights[row] for row in rejected)
         received = list(compress(received, finite))
         weights = list(compress(weights, finite))
@@ -191,7 +190,5 @@ def with_step(mixed: Vector, step: Vector, weight: float = 1.0) -> Vector:
 
 
 def offered(own: Tensor, mixed: Tensor, not_additive: Ranges) -> Tensor:
-    """Build the next message of an async peer, float32 [1, m]: the `mixed` vector, but with the
-    values of its `own` message in the ranges `not_additive`.
-    """
+    """Build an async peer's next message, float32 [1, m]: `mixed`, but `own` in `not_additive`."""
     return replaced(mixed, not_additive, take(own, not_additive)) if not_additive else mixed

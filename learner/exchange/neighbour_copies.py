@@ -10,8 +10,8 @@ model.
 Rules kept here:
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
   its partners have reported the same name for its copy, and otherwise its whole message;
-- the reference of a joint model, such as the initial weights, can stand for any copy whose name is
-  the reference's digest;
+- a name may also be the digest of a joint model's reference, such as the initial weights. The copy
+  then begins as that reference, and no whole message is needed;
 - only the copies of the last round's senders are kept. Any other copy has missed a message.
 """
 
@@ -113,8 +113,6 @@ class NeighbourCopies:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
-        # The new name is a checksum of the old name and this message. So two peers have the same
-        # name only if they have applied the same messages.
         old_name = _name_in(sent.form)
         name = f"{zlib.crc32(sent.payload, zlib.crc32(old_name.encode())):08x}"
         if not old_name:

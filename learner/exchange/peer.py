@@ -87,7 +87,7 @@ class GossipExchange:
         self._command = RunLocal(0)  # of the current round
         self._unencoded: Vector | None = None  # a planned round's message, until `encode`
         self._sent: Sent | None = None  # until the round is mixed
-        self._is_last = False  # whether that is the last message of a run with a plan
+        self._is_last = False  # whether this round's message is the last of a run with a plan
 
     @property
     def weights_before_turn(self) -> Tensor | None:
@@ -103,7 +103,7 @@ class GossipExchange:
 
     @property
     def scaling(self) -> Scaling:
-        """What this peer tells its partners after its steps (`learner.job.damping`)."""
+        """How this peer shortens its steps, which it tells its partners (`learner.job.damping`)."""
         trainer = self._algorithm.trainer
         if isinstance(self._algorithm, Scaffold) and isinstance(trainer, ScalesSteps):
             return replace(trainer.scaling, kind=trainer.optimizer_kind)
@@ -122,7 +122,8 @@ class GossipExchange:
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
         """Every command may see this peer's own model, as its neighbours do."""
-        # The run's last message frees the copies too, but a script may end a run before it.
+        # Free the copies before the merge. A run's last message does that too, but a script may end
+        # its run before that message.
         if isinstance(command, OfferMerge):
             self.neighbours.clear()
         return nullcontext()
@@ -164,7 +165,9 @@ class GossipExchange:
         return self._sent.payload
 
     def encode(self, command: Encode) -> tuple[Form, memoryview]:
-        """Encode a planned round's message, and return its form and its bytes."""
+        """Encode a planned round's message, and return its form and its bytes. If this peer lacks
+        the joint model or the copy that the command names, the message is whole.
+        """
         if (message := self._unencoded) is None:
             raise LearnerError("job", f"round {command.round} has no message to encode")
         self._unencoded = None
@@ -205,6 +208,7 @@ class GossipExchange:
         else:
             average = of_gossip = self.gossip.mean(command, sent, others)
             reply = self._apply_gossip(sent, of_gossip.mean)
+        # Drop what this round has not kept up to date, and after the last round everything.
         if not isinstance(form, JointForm | CopyForm) or self._is_last:
             self.joint.drop()
         if self._is_last or not isinstance(form, CopyForm):
@@ -242,7 +246,9 @@ class GossipExchange:
         return True
 
     def _arrivals(self, command: Mix, payload: Received) -> list[Arrival]:
-        """Give each contribution its bytes. Raises LearnerError (layout) for a wrong length."""
+        """Split the payload: first the others' messages, then this peer's earlier message for each
+        sender with the form `MinusOwnEarlier`. Raises LearnerError (layout) for a wrong length.
+        """
         others = command.others
         compared = [other.sender for other in others if other.form == MinusOwnEarlier()]
         sizes = [

@@ -41,14 +41,15 @@ class PlainGossip:
         self._wire = WireFormat(job.gossip.wire, self._layout, seed=job.seed)
         self._mixer = Mixer(algorithm, self._size)
         self._spans = dict(self._layout.spans())
-        # A derived class may give its scalars another meaning.
+        # Only `scaffold` itself is checked: a derived class may give its scalars another meaning.
         self._checks_scalars = type(algorithm) is Scaffold
         self._is_async = job.training.mode == "async"
         self._part = part
         self._pool = pool
         self._attacker = attacker
         self.message_bytes = self._wire.size_bytes
-        # Exact bytes that are written right after the steps serve as this peer's own message too.
+        # Mixing needs this peer's exact message. A sync job without rounding reads it back from the
+        # encoded bytes. All others must keep a copy.
         self.needs_copy_of_model = self._is_async or not self._wire.is_exact
 
     def encode(self, message: Vector, command: RunLocal) -> Sent:
@@ -60,12 +61,15 @@ class PlainGossip:
             )
         payload = self._pool.allocate(len(rows) * self.message_bytes)
         self._wire.encode(rows, part=self._part, round=command.round, out=payload)
-        # Read this peer's own message back from the payload, as its receivers will decode it.
         seen = self._wire.messages(payload, len(rows))[0]
         return Sent(seen, None, payload) if self._wire.is_exact else Sent(rows[0], seen, payload)
 
     def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
-        """Describe the weighted mean of the messages, without computing it."""
+        """Describe the weighted mean of the messages, without computing it.
+
+        Two kinds of message are added to the mean, outside the weights that sum to 1: `Unweighted`
+        vectors, and in a sync job the differences to idle senders.
+        """
         not_additive = self._layout.not_additive
         received = {}
         differences = {}

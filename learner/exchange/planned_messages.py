@@ -10,7 +10,6 @@ With `scaffold`, the scalars end with "has a tracker" (1 or 0) and the tracker's
 
 Rules kept here:
 - buffers, such as BatchNorm statistics, and scalars are sent exactly;
-- a weight that has become zero becomes exactly zero at the receivers too;
 - a message that no honest peer would send is left out of the mean;
 - sums have the same bits on every processor.
 """
@@ -62,7 +61,8 @@ class Message:
     # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
     # and 1 if the turn has left it as it was, or else 0.
     bounds: Floats | None = None
-    is_from_split: bool = False  # whether the changes have more than the steps of one turn
+    # Whether the changes also have what the sender has learnt during a network split.
+    is_from_split: bool = False
 
     @property
     def changes(self) -> Decoded:
@@ -90,8 +90,7 @@ class MessageCode:
         # Reads whole messages.
         self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
-        # Where the buffers and scalars are: after the weights, and before the tracker, which is as
-        # long as the weights.
+        # The range of the buffers and scalars. A tracker is as long as the weights.
         self._exact = slice(
             weight_count, layout.values - weight_count if self._has_trackers else layout.values
         )
@@ -127,14 +126,14 @@ class MessageCode:
         )
 
     def weights_in(self, message: Vector) -> Read:
-        """Return what reads the weights of this peer's message, without a copy."""
+        """Return a function that reads a block of the weights in a message, without a copy."""
         sizes = (part.stop - part.start for part in self._round.weight_ranges)
         spans = pairwise(accumulate(sizes, initial=0))
         views = self._round.blocks.views(*(message[start:stop][None] for start, stop in spans))
         return lambda block: views[block.index]
 
     def read_own(self, arrival: Arrival) -> Message | None:
-        """Like `read`, for the message that this peer has encoded last."""
+        """Like `read`, for this peer's last message. It reuses what `encode` has computed."""
         own = self._own
         self._own = None
         return own if own and isinstance(arrival.form, Compressed) else self.read(arrival)
@@ -234,7 +233,6 @@ class Mean:
         self._exact = weighted_sum(
             ((share, message.exact) for share, message in self.terms), len(self.own.exact)
         )
-        # The pairs (share, tracker) of the counted messages that have a tracker.
         self._trackers = [
             (share, message.tracker) for share, message in self.terms if message.tracker is not None
         ]
@@ -264,7 +262,7 @@ def _sum_of(trackers: Iterable[tuple[float, Decoded | Read]], block: Block) -> F
 
 
 def by_block(vector: Vector, start: int = 0) -> Read:
-    """Return what reads the blocks of the weights that begin at `start` in a vector."""
+    """Return a function that reads a block of a vector, counting from the index `start`."""
     return lambda block: vector[shifted(block.part, start)].numpy()
 
 
@@ -285,9 +283,7 @@ def weighted_mean(terms: Sequence[tuple[float, Floats]]) -> Floats:
 
 
 def _floats(data: bytes, count: int) -> Floats:
-    """Parse `count` float32 numbers. Raises ValueError for another number, or if one is not
-    finite.
-    """
+    """Parse exactly `count` finite float32 numbers. Raises ValueError."""
     values = numpy.frombuffer(data, dtype="<f4").copy()
     if len(values) != count or not numpy.isfinite(values).all():
         raise ValueError("not the finite numbers of this model")

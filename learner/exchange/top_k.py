@@ -57,7 +57,6 @@ class TopK:
         self.compared = values - exact  # the first values, among which the top k are chosen
         # k, the number of changes in a round.
         self._count = min(self.compared, max(1, round(fraction * self.compared)))
-        # The small step size, for values that neither of two neighbours has sent in this round.
         self._old_step = OLD_STEP[wire] * fraction
         encoding = Signs if wire == "sparse" else Pairs
         self._encoding: Encoding = encoding(self.compared, self._count)
@@ -114,11 +113,8 @@ class TopK:
         return copy if is_valid else None
 
     def mix(self, mean: Tensor, own: Copy, neighbours: Iterable[tuple[float, Copy]]) -> Tensor:
-        """Move this peer's copy `own` towards the mean of the copies, and return the result,
-        float32 [m].
-
-        `mean` is the weighted mean of all copies, float32 [m]. `neighbours` has each neighbour's
-        mixing weight and copy.
+        """Return this peer's copy `own`, moved towards `mean`, the weighted mean of all copies.
+        Both are float32 [m]. `neighbours` has each neighbour's mixing weight and copy.
         """
         # All values first take the small step towards the mean.
         mixed = own.values.lerp(mean, self._old_step)

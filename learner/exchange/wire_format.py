@@ -37,7 +37,6 @@ class WireFormat:
         for field, span in part.spans():
             codec = CODECS[field.codec or wire]
             start = span.start
-            # Extend the previous section if it has the same codec.
             if self._sections and self._sections[-1][0] is codec:
                 start = self._sections.pop()[1].start
             self._sections.append((codec, slice(start, span.stop)))
@@ -86,7 +85,6 @@ class WireFormat:
         return stacked(self.messages(payload, count), self._values)
 
     def _message(self, data: Buffer) -> Vector:
-        """Return one encoded message as a vector, which is decoded as it is read."""
         pieces = []
         for (codec, span), section in zip(self._sections, split(data, self._sizes), strict=True):
             count = span.stop - span.start
