@@ -38,6 +38,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return int(act(options))
     except (SchemaError, OSError, sqlite3.Error) as error:
+        # The lowest byte of SQLite's error code is its general kind.
         is_damaged = getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGED
         print(RECOVER if is_damaged else error, file=sys.stderr)
         return EXIT_USAGE

@@ -51,9 +51,7 @@ def line(arguments: argparse.Namespace) -> int:
 
 
 def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
-    """Load the model that `name` refers to, float32 [d], and return it with its run. Without a
-    peer, it is the mean of all peers' models; without a round, it is from the last stored round.
-    """
+    """Return the run and the model, float32 [d], that `name` refers to (see MODEL_HELP)."""
     match = MODEL.fullmatch(name)
     if match is None:
         raise LearnerError("job", f"{name!r} names no model; write {MODEL_HELP}")

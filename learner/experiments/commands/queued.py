@@ -61,9 +61,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 
 def _checked(files: Sequence[Path], data_dir: str) -> tuple[list[CheckedFile], dict[Path, str]]:
-    """Read and check all files. Return the valid experiments, and an error text for each other
-    file.
-    """
+    """Return the valid experiments, and an error text for each other file."""
     checked_files: dict[str, CheckedFile] = {}
     mistakes = {}
     for file in files:

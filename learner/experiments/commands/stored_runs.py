@@ -59,7 +59,6 @@ def list_runs(arguments: argparse.Namespace) -> int:
 
 
 def _moment(unix_s: float) -> str:
-    """Format a Unix time as the local date and time."""
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(unix_s))
 
 
@@ -106,9 +105,7 @@ def _show_metrics(outcome: Outcome) -> None:
 
 
 def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
-    """Print the measures of one round."""
-    # A measure with a value for each peer is a row of the table. A measure with a single value gets
-    # its own line below.
+    """Print a table of the peers' measures, and then a line for each measure of the whole run."""
     rows = [[name, *map(number, values)] for name, values in measures.items() if len(values) > 1]
     if rows:
         peers = [f"peer {k}" for k in range(max(len(row) for row in rows) - 1)]
@@ -122,7 +119,6 @@ def compare(arguments: argparse.Namespace) -> int:
     """`gossipd lab compare`: the settings that differ, and the figures."""
     runs = _named_runs(arguments, open_results(arguments))
     settings = [_flat_settings(run.spec) for run in runs]
-    # The table has a column for each run, and a row for each setting whose values differ.
     names = list(dict.fromkeys(name for of_run in settings for name in of_run))
     different = [name for name in names if len({str(of_run.get(name)) for of_run in settings}) > 1]
     rows = [[name, *(str(of_run.get(name, "")) for of_run in settings)] for name in different]
@@ -160,7 +156,6 @@ def landscape(arguments: argparse.Namespace) -> int:
     from learner.experiments.report.contours import draw
 
     results = open_results(arguments)
-    # If the name fits several runs, take the last one.
     run = results.find(arguments.run)[-1]
     began = time.perf_counter()
     computed = drawing.compute(

@@ -136,7 +136,6 @@ def _run_all(
     order and without models.
     """
     keys = Keys(options.threads)
-    # `stored_keys` has, for each run in `todo`, the key under which it is stored, or None.
     stored_keys, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
         print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
@@ -151,8 +150,7 @@ def _run_all(
         partial(run_spec, todo[index], threads=options.threads, device=options.device)
         for index, _ in missing
     ]
-    # For a single run whose rounds are known in advance, the progress bar counts rounds. Otherwise
-    # this stays 0, and the bar counts runs.
+    # The bar counts runs, or the rounds of a single run. A script's rounds are not known yet.
     rounds = 0
     if len(missing) == 1 and (spec := todo[missing[0][0]]).script is None:
         rounds = spec.job.training.rounds
@@ -192,7 +190,6 @@ def _measure_all(
     experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
 ) -> None:
     """Compute the peers' measures for each wanted round that has none yet."""
-    # The slice [-1:] takes only the last stored round, and [0:] takes all.
     first = -1 if experiment.measured == "last" else 0
     todo = [
         (run, round)
@@ -254,7 +251,6 @@ class Bar:
 
 
 def _tqdm(total: int, unit: str) -> Any:
-    """Return a tqdm bar, or None if tqdm is not installed."""
     try:
         from tqdm import tqdm
     except ImportError:
@@ -288,8 +284,8 @@ def shown(lines: list[Line]) -> str:
         for line, row in zip(lines, rows, strict=True)
         if line.warning
     ]
-    # For two classes, labels and values, the accuracy is not the figure that matters most. These
-    # columns stand last, because scripts read the others by their positions.
+    # Add a column for each task's main metric, if that is neither the accuracy nor the loss. These
+    # columns stand last, because users' programs read the others by their positions.
     for name in sorted({line.main for line in lines} - {"", "accuracy", "loss"}):
         head.append(title_of(name))
         for line, row in zip(lines, rows, strict=True):

@@ -87,8 +87,7 @@ def top_eigenvalue(evaluator: Evaluator, vector: Tensor, samples: Samples) -> fl
 
 
 def trace(evaluator: Evaluator, vector: Tensor, samples: Samples) -> Estimate:
-    """The mean of ESTIMATES independent estimates with PRODUCTS products each (XTrace: Epperly et
-    al. 2024)."""
+    """Estimate the Hessian's trace with XTrace (Epperly et al. 2024)."""
     with hessian(evaluator, vector, samples) as operator, torch.random.fork_rng(devices=[]):
         from curvlinops import xtrace
 

@@ -2,7 +2,8 @@
 
 There are three kinds of plane:
 - `random`: two random directions around the average model;
-- `models`: the plane through the average and the two peers' models that are furthest apart;
+- `models`: the plane through the average and the two peers' models that are furthest apart before
+  the last exchange;
 - `paths`: the plane that best shows how all models moved during training.
 
 Every evaluated point is stored, so an interrupted computation continues, and drawing again costs
@@ -68,7 +69,6 @@ def compute(
     with open_evaluator(stored) as evaluator:
         chosen = evaluator.samples(on, samples)
         plane, variance = _plane(snapshots, kind, evaluator)
-        # Buffers, such as BatchNorm's variances, are limited to the range that real models have.
         plane = replace(plane, buffer_range=_buffer_range(snapshots, evaluator.layout.trained))
         # The description with which `read` can rebuild the landscape without the models.
         about = {
@@ -111,11 +111,9 @@ def _explore(
     """
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
-        """Evaluate the models at these grid points in batches, and store each batch."""
         evaluated: dict[Point, Values] = {}
         for start in range(0, len(points), AT_ONCE):
             batch = points[start : start + AT_ONCE]
-            # Convert grid indices to coordinates in the plane, [points, 2].
             where = torch.tensor(
                 [[_at(plane, 0, i, size), _at(plane, 1, j, size)] for i, j in batch]
             )
@@ -168,9 +166,7 @@ def _at(plane: Plane, axis: int, number: int, size: int) -> float:
 def _plane(
     shots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
 ) -> tuple[Plane, float | None]:
-    """Return the plane of this kind, and for "paths" also the fraction of the models' variance that
-    lies in it (otherwise None). Raises LearnerError (job).
-    """
+    """Return the plane of this kind, and `Landscape.variance`. Raises LearnerError (job)."""
     last = shots[-1]
     average = last.mixed.mean(0)
     if kind == "random":

@@ -39,8 +39,7 @@ class ModelLosses(Protocol[SamplesT]):
     layout: Layout
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> SamplesT:
-        """Select the samples that `on` names: the held-out ones, or a peer's.
-        Raises LearnerError."""
+        """Select samples. `on` is "held-out", or "peer:K" with K from 0. Raises LearnerError."""
 
     def describe(self, samples: SamplesT) -> str:
         """Describe the samples for the user, as in '500 samples'."""
@@ -96,10 +95,7 @@ class Evaluator:
         )
 
     def samples(self, on: str = HELD_OUT, limit: int = SAMPLES) -> Samples:
-        """Choose at most `limit` samples, the same in every call. `on` is "held-out", or such as
-        "peer:3" for the training samples of that peer, counted from 0. Raises LearnerError for any
-        other text.
-        """
+        """Choose at most `limit` held-out or training samples, the same in every call."""
         dataset = self.dataset
         x = dataset.x_test
         y = dataset.y_test
@@ -116,11 +112,11 @@ class Evaluator:
         return inputs, y[kept]
 
     def describe(self, samples: Samples) -> str:
-        """Describe the samples for the user, as in '500 samples'."""
+        """Give the number of the samples, in words."""
         return f"{len(samples[1])} samples"
 
     def evaluate(self, vectors: Tensor, samples: Samples) -> list[Evaluation]:
-        """Each vector's accuracy and loss; vectors float32 [k, d]."""
+        """See `ModelLosses`."""
         if isinstance(self._compute, ManyPeers):
             return self._compute.evaluate(vectors, *samples)
         return [self._compute.evaluate(row[None], *samples)[0] for row in vectors]

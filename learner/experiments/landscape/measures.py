@@ -68,8 +68,8 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
 
 
 def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
-    """Compute each client's mean barrier to the previous and the next client, before and after the
-    exchange. Also compute each layer's barrier, averaged over all clients.
+    """Compute each client's barrier before and after the exchange, and each layer's barrier before
+    it, averaged over all clients.
     """
     count = len(shot.local)
     if count < 2:
@@ -140,8 +140,9 @@ def _update_measures(shot: Snapshot) -> dict[str, list[float]]:
 
 
 def path_norm(evaluator: Evaluator, vector: Tensor) -> float:
-    """The square root of the summed outputs for squared weights and an input of ones; NaN for
-    models with normalisation layers."""
+    """Return the root of the sum, over all paths through the network, of the product of the path's
+    squared weights. One forward pass with squared weights and an input of ones gives that sum. The
+    result is NaN for models with normalisation layers."""
     with evaluator.module(vector.square()) as model, torch.no_grad():
         if any(isinstance(module, NORMALISING) for module in model.modules()):
             return math.nan

@@ -46,9 +46,7 @@ class Plane:
 def random_plane(model: Tensor, layout: Layout, seed: int) -> Plane:
     """Two random directions around a model, float32 [d]; a and b go from −1 to 1.
 
-    Each filter of a direction (the weights of one output channel or neuron) has the length of the
-    model's filter. Biases, weights of normalisation layers (all tensors with one dimension) and
-    buffers do not change.
+    The directions are `normalised`, so that the picture does not depend on the weights' scale.
     """
     random = seeds.generator(seed, seeds.SHARED, "directions")
     u, v = (normalised(torch.randn(len(model), generator=random), model, layout) for _ in "uv")
@@ -56,7 +54,10 @@ def random_plane(model: Tensor, layout: Layout, seed: int) -> Plane:
 
 
 def normalised(direction: Tensor, model: Tensor, layout: Layout) -> Tensor:
-    """Scale each filter of a direction to the norm of the model's filter. Both are float32 [d]."""
+    """Scale each *filter* of a direction, the weights of one output channel or neuron, to the norm
+    of the model's filter. Both are float32 [d]. The result is 0 for buffers, and for tensors with
+    one dimension, such as biases.
+    """
     pieces = []
     for number, (part, weights) in enumerate(
         zip(layout.parts(direction), layout.parts(model), strict=True)
@@ -91,7 +92,8 @@ def principal_plane(paths: dict[str, Tensor]) -> tuple[Plane, float]:
     models = torch.cat(list(paths.values())).double()
     origin = models.mean(0)
     centred = models - origin
-    # The Gram matrix is small: one row for each model.
+    # The covariance matrix would be d × d. The Gram matrix has the same nonzero eigenvalues, and
+    # only one row for each model.
     values, vectors = torch.linalg.eigh(centred @ centred.T)
     total = float(values.clamp_min(0).sum())
     if len(models) < 3 or total <= 0:

@@ -29,9 +29,8 @@ NO_LOSS = 'a landscape needs a loss: let the script\'s evaluate return {"loss": 
 
 
 class ScriptEvaluator:
-    """Gives a landscape the losses of its points (the interface `ModelLosses`). In that interface,
-    "samples" say on which data to evaluate. Here they are the indices of owners, because each
-    owner's `evaluate` chooses the records itself. `owners` has the scripts' running processes.
+    """The `ModelLosses` of running scripts. Its "samples" are the indices of owners, because each
+    owner's `evaluate` chooses the records itself.
     """
 
     def __init__(self, owners: Owners) -> None:
@@ -53,9 +52,7 @@ class ScriptEvaluator:
         return f"the evaluate of {len(samples)} of {len(self._owners.trainers)} owners"
 
     def evaluate(self, vectors: Tensor, samples: Sequence[int]) -> list[Evaluation]:
-        """Return the metrics of each vector, float32 [k, d], averaged over the owners in
-        `samples`.
-        """
+        """Return the metrics of each vector, float32 [k, d], averaged over these owners."""
         if vectors.shape[1] != self.layout.dimension:
             raise LearnerError("layout", "the script has another model now than in the stored run")
         evaluations = []
@@ -63,7 +60,7 @@ class ScriptEvaluator:
             self._owners.put(vector[None], samples)
             of_owners = self._owners.evaluate(samples)
             mean = mean_of(of_owners)
-            # A loss that has overflowed at one owner must not lower the mean.
+            # A loss that has overflowed is None. The mean of the other owners would be too low.
             is_complete = all(
                 evaluation.loss is not None for evaluation in of_owners if evaluation.metrics
             )

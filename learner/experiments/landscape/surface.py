@@ -2,7 +2,7 @@
 
 Each evaluation is a pass over many samples, so this saves much time. A cell of the grid is divided
 while the loss in its middle differs from the mean of its corners. The remaining points are
-interpolated. Points that are known already are not evaluated again.
+interpolated.
 """
 
 from __future__ import annotations
@@ -24,9 +24,8 @@ Evaluate = Callable[[list[Point]], Mapping[Point, Values]]
 
 
 def explore(size: int, evaluate: Evaluate, known: Mapping[Point, Values]) -> dict[Point, Values]:
-    """Evaluate a grid of size × size points, and return the evaluated points together with the
-    `known` points. If the grid is small, or `size` − 1 is not a multiple of COARSE, every point is
-    evaluated.
+    """Evaluate the points that a grid of size × size needs, except the `known` ones, and return
+    both. A grid that is small, or does not divide into coarse cells, needs every point.
     """
     evaluated = dict(known)
 

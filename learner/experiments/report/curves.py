@@ -1,7 +1,4 @@
-"""Plots an experiment's accuracy and consensus distance over the rounds, one line for each setting.
-
-`Figures.distance` has the consensus distance.
-"""
+"""Plots the accuracy and the consensus distance over the rounds, one line for each setting."""
 
 from __future__ import annotations
 
@@ -58,6 +55,7 @@ def plot(path: Path, title: str, results: Sequence[tuple[Spec, Outcome]]) -> Non
 
 
 def _by_label(results: Sequence[tuple[Spec, Outcome]]) -> dict[str, list[list[Figures]]]:
+    """Group the runs that differ only in their seeds. Each run is the list of its rounds."""
     lines: dict[str, list[list[Figures]]] = {}
     for spec, outcome in results:
         if outcome.rounds:

@@ -75,8 +75,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     elements = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
         elements.append(_curves(done))
-    # `by_round` has each measured run with its measures by round, and `last` has only its last
-    # measured round. A round's measures map each name to its values, usually one for each peer.
+    # Each measured run with the measures of all its rounds, and with those of its last round.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
     elements += _split(runs[0])
@@ -90,7 +89,6 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
             elements.append(
                 _landscape(label, drawing.read(results, surface_id, surface_name, about))
             )
-    # `run.code` names the software versions that computed the run.
     code = ", ".join(dict.fromkeys(run.code for run in runs))
     return [*elements, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
 
@@ -144,7 +142,7 @@ def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
 
 
 def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
-    """Accuracy over the rounds: the mean over peers, with a band over the seeds."""
+    """Chart the mean accuracy over the rounds, with a band from the worst seed to the best."""
     from bokeh.plotting import figure
 
     chart = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
@@ -162,7 +160,6 @@ def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
                     by_round.setdefault(figures.round, []).append(mean)
         rounds = sorted(by_round)
         colour = COLOURS[index % len(COLOURS)]
-        # The band reaches from the worst seed to the best, and the line is the mean of the seeds.
         low, high = ([end(by_round[n]) for n in rounds] for end in (min, max))
         chart.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
         means = [statistics.fmean(by_round[n]) for n in rounds]
@@ -273,7 +270,6 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
 
 
 def _association(association: Association) -> list[str]:
-    """Return the table's row for the correlation of one measure with one target."""
     interval = f"{association.low:+.2f} to {association.high:+.2f}"
     return [
         association.measure,
@@ -301,7 +297,6 @@ def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     )  # fmt: skip
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
     chart.add_layout(bar, "left")
-    # Draw each named model's path in the plane, with a dot at its end.
     for index, (name, points) in enumerate(landscape.positions.items()):
         colour = "black" if name == drawing.AVERAGE else COLOURS[index % len(COLOURS)]
         a, b = map(list, zip(*points, strict=True))

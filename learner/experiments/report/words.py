@@ -16,7 +16,7 @@ def aligned(rows: Sequence[Sequence[str]]) -> str:
 
 
 def percent(fraction: float | None) -> str:
-    """A fraction in percent, without the sign."""
+    """Format a fraction in percent, without the % sign."""
     return "–" if fraction is None or math.isnan(fraction) else f"{100 * fraction:.1f}"
 
 

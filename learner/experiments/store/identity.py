@@ -48,9 +48,9 @@ class Keys:
         self._data: dict[str, str] = {}
 
     def of(self, spec: Spec, written: Written | None = None) -> str:
-        """Return the key, 16 hex digits, from the data of `spec` and the `written` settings. By
-        default, the settings are written as in this release. Raises LearnerError if the data cannot
-        be read.
+        """Return the key of `spec`, 16 hex digits. To check a stored run's key, pass the settings
+        that were `written` with it; they replace those of `spec`. Raises LearnerError if the data
+        cannot be read.
         """
         job = json.loads(spec.job.to_json())
         tables = asdict(spec.conditions), asdict(spec.federation), asdict(spec.liars)
@@ -76,7 +76,7 @@ class Keys:
 
 
 def _some(x: Inputs) -> Tensor:
-    """All samples in memory, and some of those on disk."""
+    """Return the samples to hash: all if they are in memory, and else READ_SAMPLES of them."""
     if isinstance(x, Tensor):
         return x
     count = x.shape[0]

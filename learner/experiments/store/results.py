@@ -2,7 +2,7 @@
 
 Rules kept here:
 - a run is stored atomically, as soon as it has ended;
-- a run is identified by its key (`identity`). Runs in a database of an earlier version have no key;
+- a run is identified by its key (`identity`);
 - the models of the last stored round are float32; the models of earlier rounds are bfloat16.
 """
 
@@ -95,7 +95,7 @@ class StoredRun:
     @property
     def job(self) -> Job:
         """The run's job, adjusted so that it builds the same model as when the run was computed.
-        Release 0.1.0 and earlier versions chose the frozen layers in another way.
+        Up to release 0.1.0, the frozen layers were chosen by another rule (AS_RELEASED).
         """
         is_earlier = not self.code or self.code.startswith("gossipd 0.1.0,")
         return self.spec.job.frozen_by(AS_RELEASED) if is_earlier else self.spec.job
@@ -111,7 +111,7 @@ class Results:
             database.executescript(SCHEMA)
             for table, later in LATER_COLUMNS.items():
                 columns = [row[1] for row in database.execute(f"PRAGMA table_info({table})")]
-                for name in later.keys() - columns:  # the database is from an earlier version
+                for name in later.keys() - columns:
                     database.execute(f"ALTER TABLE {table} ADD COLUMN {name} {later[name]}")
             with database:
                 database.execute(FILL_MISSING_MEASURE_ROUNDS)
@@ -119,9 +119,7 @@ class Results:
     # Runs.
 
     def add(self, experiment: str, spec: Spec, outcome: Outcome, key: str = "") -> int:
-        """Store a run in one transaction, replacing any earlier run with this key. Returns its
-        number.
-        """
+        """Store a run, replacing any earlier run with this key. Returns its number."""
         if outcome.snapshots and key:
             self._save_models(key, outcome.snapshots)
         with closing(self._open()) as database, database:
@@ -188,7 +186,6 @@ class Results:
 
     def runs(self, experiment: str = "") -> list[StoredRun]:
         """All runs (of an experiment), the oldest first, without those that are `unreadable`."""
-        # The subquery adds the peers' mean accuracy in each run's last round.
         query = (
             "SELECT *, (SELECT avg(accuracy) FROM peers WHERE peers.run = runs.run AND round ="
             " (SELECT max(round) FROM peers WHERE peers.run = runs.run)) AS accuracy FROM runs"
@@ -386,7 +383,6 @@ def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) ->
 
 
 def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
-    """Read the metrics of each of a run's rounds."""
     figures = []
     rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
     for row in rounds.fetchall():
@@ -409,9 +405,7 @@ def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
 
 
 def _stored(row: sqlite3.Row) -> StoredRun:
-    """Convert a row of the table `runs`. Raises SchemaError if this version cannot read its
-    settings.
-    """
+    """Convert a row of `runs`. Raises SchemaError if this version cannot read its settings."""
     source = f"run {row['run']}"
     job, conditions, federation, liars = (
         json.loads(row[name]) for name in ("job", "conditions", "federation", "liars")

@@ -33,9 +33,9 @@ OTHER_HEAD = "an earlier release divided own models into head and body in anothe
 def find_stored(
     results: Results, todo: Sequence[Spec], keys: Keys
 ) -> tuple[list[str | None], Counter[str]]:
-    """Look up each run of `todo`. Return its key if a usable result is stored, or else None. Also
-    count the stored runs that cannot be used, by reason. Raises LearnerError if the data cannot be
-    read.
+    """Return, for each run of `todo`, the key of a usable stored result or None. Also count the
+    stored runs that cannot be used, by reason. A usable run without a key gets one in the store.
+    Raises LearnerError if the data cannot be read.
     """
     by_settings: dict[str, list[StoredRun]] = {}
     for run in reversed(results.runs()):  # the newest of equal runs counts
@@ -68,9 +68,7 @@ def _settings(spec: Spec, threads: int | None) -> str:
 
 
 def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
-    """Return why a stored run with the settings of `spec` cannot serve as its result; '' if it
-    can.
-    """
+    """Return why a stored run with the settings of `spec` cannot be its result, or ''."""
     if _was_corrected(run):
         return CORRECTED
     # `run.job` differs from `run.spec.job` if the storing release chose frozen layers another way.
@@ -87,8 +85,8 @@ def _objection(run: StoredRun, spec: Spec, keys: Keys) -> str:
 def _possible_key_settings(run: StoredRun) -> Iterator[Written]:
     """Yield each form of the settings from which a run's key may have been computed."""
     yield (written := run.written)
-    # A run without `code` may have been stored without a key. Release 0396abb then added one, which
-    # it computed with its own defaults for the settings that the run lacks.
+    # The earliest releases stored neither `code` nor a key. Release 0396abb gave such runs a key,
+    # and used its own defaults for the settings that they lack.
     if not run.code:
         training = {"start": "continue", **written.job["training"]}
         conditions = {"cuts": [], "slow": [], "slow_rounds": 5.0, **written.conditions}
@@ -105,10 +103,12 @@ def _was_corrected(run: StoredRun) -> bool:
         return False
     is_async = job.training.mode == "async"
     is_slow = bool(conditions.slow) and job.exchanges_over_rounds
-    # Three releases call themselves 0.1.0. Only the last of them, 0396abb, knows cuts.
+    # Three releases call themselves 0.1.0, and only the last, 0396abb, has the setting "cuts". The
+    # first two simulated async peers in another way. On slow lines, they never mixed with the
+    # algorithms that gained the trait "over_rounds" later.
     if "cuts" not in run.written.conditions:
-        # Whether the algorithm learned only later to let one exchange last several rounds.
         has_gained = "over_rounds" in GAINED.get(job.algorithm.name, ())
         return is_async or (is_slow and has_gained)
+    # In 0396abb, `contraction` affected async and slow peers even if the algorithm ignores it.
     ignores_contraction = job.algorithm.contraction > 0 and not job.accelerates
     return run.code.startswith("gossipd 0.1.0,") and ignores_contraction and (is_async or is_slow)
