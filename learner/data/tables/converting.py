@@ -134,7 +134,7 @@ class Conversion:
             return self._text(cells, empty)
         if self.own.values.get(self.name):
             cells = self._in_jobs_words(cells)
-        convert = {"date": self._dates, "yes/no": self._answers}.get(self.column.kind)
+        convert = {"date": self._dates, "yes/no": self._yes_or_no}.get(self.column.kind)
         return (convert or self._numbers)(cells, empty)
 
     def _note(self, text: str, *remedies: Remedy | str, page: str | None = None) -> None:
@@ -144,7 +144,7 @@ class Conversion:
         """Add a problem. This does not raise: the conversion goes on."""
         self.problems.append(Problem(self.name, message, code, is_guess))
 
-    def _setting(
+    def _setting_remedy(
         self, lead: str, section: str, value: str, *, page: str, field: str = ""
     ) -> Remedy:
         """Build the remedy that sets this column to `value` under [data.`section`]. Both the
@@ -154,12 +154,12 @@ class Conversion:
         return OwnSetting(lead + setting, page=lead + page, field=field)
 
     def _confirm_values(self, lead: str) -> Remedy:
-        return self._setting(lead, "values", "{}", page="confirm your values as they are")
+        return self._setting_remedy(lead, "values", "{}", page="confirm your values as they are")
 
     def _declare_missing(self, lead: str, codes: str) -> Remedy:
-        return self._setting(lead, "missing", codes, page=AS_MISSING, field="missing")
+        return self._setting_remedy(lead, "missing", codes, page=AS_MISSING, field="missing")
 
-    def _own_words(self, lead: str, values: Iterable[str]) -> Remedy:
+    def _ask_for_words(self, lead: str, values: Iterable[str]) -> Remedy:
         """Build the remedy that asks for the owner's words for these values of the job."""
         words = {
             **dict.fromkeys([*values][:MAX_HINTED], "…"),
@@ -191,7 +191,7 @@ class Conversion:
         # makes it keep the brackets' text, so the results are equal only if that text agrees too.
         plain_headings = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
         if remarks and len(plain_headings) == 2:
-            confirm = self._setting(
+            confirm = self._setting_remedy(
                 "if it means the same, ", "names", toml_value(self.here), page="choose that column"
             )
             self._note(f"your {self.here!r} is taken for it", confirm)
@@ -199,7 +199,7 @@ class Conversion:
     def _in_jobs_words(self, cells: Cells) -> Cells:
         """Replace the owner's words by the job's values, and refuse a mapping that is ambiguous."""
         words = self.own.values[self.name]
-        own_words = {rules.folded(here) for here in all_words(words)}
+        own_words = {rules.folded(word) for word in all_words(words)}
         parse = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
         # The keys of `words` are the job's values. A key that does not fit the kind gives None.
         job_values = {parse(value) for value in words}
@@ -259,8 +259,8 @@ class Conversion:
         if unlisted_words:
             cells = in_jobs_words(cells, unlisted_words)
         index_by_word |= {
-            folded(here): index_by_word[folded(value)]
-            for value, here in word_pairs(words)
+            folded(own_word): index_by_word[folded(value)]
+            for value, own_word in word_pairs(words)
             if value not in unlisted_words
         }
 
@@ -313,9 +313,9 @@ class Conversion:
         )
         remedies = []
         if seems_other_coding:
-            remedies.append(self._own_words("if only the codes differ, ", column.values))
+            remedies.append(self._ask_for_words("if only the codes differ, ", column.values))
         elif absent:
-            remedies.append(self._own_words("if only the words differ, ", absent))
+            remedies.append(self._ask_for_words("if only the words differ, ", absent))
         # Without any value in common, the whole column may be coded in another way.
         are_all_unlisted = unlisted_rows == filled_rows and len(column.values) > 1
         # 3. Decide. A few unlisted rows are normal if the column has buckets, and the table has all
@@ -354,7 +354,7 @@ class Conversion:
             page=f"{few} the study's values ({examples})",
         )
 
-    def _answers(self, cells: Cells, empty: Mask) -> Numbers:
+    def _yes_or_no(self, cells: Cells, empty: Mask) -> Numbers:
         """Convert a yes/no column: 1 for yes, −1 for no, and NaN for any other cell."""
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
@@ -365,13 +365,13 @@ class Conversion:
             if own_numbers[:2] == [1, 2] and self.name not in self.own.values:
                 message = Message(
                     "has 1 and 2, and the job reads 1 as yes and 0 as no",
-                    self._own_words("", YES_OR_NO),
+                    self._ask_for_words("", YES_OR_NO),
                     page="has 1 and 2, and the study reads 1 as yes and 0 as no",
                 )
                 self._refuse(message, reasons.UNCLEAR)
                 values[:] = numpy.nan
             else:
-                remedy = self._own_words("", YES_OR_NO)
+                remedy = self._ask_for_words("", YES_OR_NO)
                 # The column has only numbers, so it may really be a count.
                 if own_numbers:
                     remedy = OwnSetting(
@@ -434,7 +434,7 @@ class Conversion:
             else f"known: {', '.join(DATE_NUMBERS)}"
         )
         finding = f"has numbers such as {number_text(example)} for dates"
-        remedy = self._setting(
+        remedy = self._setting_remedy(
             "to say how they count, ",
             "date_numbers",
             toml_value(likely or "…"),
@@ -458,7 +458,7 @@ class Conversion:
             values = self._with_spaced_numbers(cells, values, empty, heading_unit)
             if (odd := numpy.isnan(values) & ~empty).any():
                 levels = [*map(number_text, column.levels)]
-                hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
+                hint = self._ask_for_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._report_odd_cells(cells, odd, empty, hint)
         # 2. Look for numbers such as 999 that may stand for a missing value, except those that the
         # owner has explained in data.values.
@@ -475,7 +475,7 @@ class Conversion:
             heading_unit
             and column.unit
             and self.here != self.name
-            and _differ(heading_unit, column.unit)
+            and _units_differ(heading_unit, column.unit)
         ):
             units = f"in {heading_unit} here, in {column.unit}"
             self._ask_for_factor(
@@ -520,16 +520,16 @@ class Conversion:
         counts = {number_text(code): int((values == code).sum()) for code in codes}
         return suspicions.code_question(self.name, counts, are_numbers=True)
 
-    def _refuse_far_numbers(self, known: Numbers, times: str, code_question: Message) -> None:
+    def _refuse_far_numbers(self, known: Numbers, ratio_text: str, code_question: Message) -> None:
         """Refuse numbers that are far from the job's, and name the likely cause.
 
-        `times` gives the ratio to the job's numbers, such as ' (81 times)', or is blank.
+        `ratio_text` gives the ratio to the job's numbers, such as ' (81 times)', or is blank.
         `code_question` asks about codes for missing values, or is empty.
         """
         median, typical = suspicions.middle(known, self.column)
         both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
-        text = f"{both} in the job{times.rstrip()}:"
-        page = f"{both} in the study{times.rstrip()}:"
+        text = f"{both} in the job{ratio_text.rstrip()}:"
+        page = f"{both} in the study{ratio_text.rstrip()}:"
         # With a median of 0, the zeros may stand for missing values.
         if not code_question and median == 0:
             code_question = self._question_about_codes([0.0], known)
@@ -568,28 +568,32 @@ class Conversion:
             return False
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
-        own = numpy.unique(known).tolist()
+        own_numbers = numpy.unique(known).tolist()
         job_levels = sorted(self.column.levels)
         # A code for a missing value is not one of the answers.
         codes = suspicions.missing_codes(known)
-        own = [number for number in own if number not in codes or number in job_levels]
-        here = f"has {named([*map(number_text, own)], 10)} here"
+        own_numbers = [
+            number for number in own_numbers if number not in codes or number in job_levels
+        ]
+        own_text = f"has {named([*map(number_text, own_numbers)], 10)} here"
         levels = [*map(number_text, job_levels)]
         if job_levels:
-            text = f"{here}, {named(levels, 10)} in the job"
-            page = f"{here}, {named(levels, 10)} in the study"
+            text = f"{own_text}, {named(levels, 10)} in the job"
+            page = f"{own_text}, {named(levels, 10)} in the study"
         else:
             usual = rules.usual_numbers(as_rule(self.column))
-            text = f"{here}, unlike the job's {usual}"
-            page = f"{here}, unlike the study's {usual}"
-        match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
-        if suspicions.is_other_coding(own, job_levels):
+            text = f"{own_text}, unlike the job's {usual}"
+            page = f"{own_text}, unlike the study's {usual}"
+        match_codes = self._ask_for_words(
+            "if only the codes differ, ", levels or ["the job's code"]
+        )
+        if suspicions.is_other_coding(own_numbers, job_levels):
             confirm = self._confirm_values("if they mean what they say, ")
             message = Message(text, confirm, match_codes, page=page)
             self._refuse(message, reasons.UNCLEAR, is_guess=True)
             return True
         if len(known) >= suspicions.MIN_COMPARED_ROWS and suspicions.may_be_other_coding(
-            own, self.column
+            own_numbers, self.column
         ):
             self._note(text, match_codes, page=page)
         return False
@@ -598,18 +602,18 @@ class Conversion:
         """Report a factor that does not lead to the job's unit. A factor of 1 is the owner's
         confirmation that the numbers are right.
         """
-        if factor == 1 or not (times := suspicions.other_unit(known * factor, self.column)):
+        if factor == 1 or not (ratio_text := suspicions.other_unit(known * factor, self.column)):
             return
         far = f"multiplied by {factor:g}, the numbers are far from those"
-        text = f"{far} of the job{times.rstrip()}"
-        page = f"{far} of the study{times.rstrip()}"
+        text = f"{far} of the job{ratio_text.rstrip()}"
+        page = f"{far} of the study{ratio_text.rstrip()}"
         # If dividing by the factor would fit, the owner has probably given its inverse, and that is
         # refused. If neither fits, add only a note.
         if suspicions.other_unit(known / factor, self.column):
             self._note(text, Remedy("check data.factors", page="check the factor"), page=page)
         else:
             inverse = f"{1 / factor:.6g}"
-            divide = self._setting(
+            divide = self._setting_remedy(
                 "to divide them, ", "factors", inverse, page=f"enter the factor {inverse}"
             )
             self._refuse(Message(text, divide, page=page), reasons.UNIT, is_guess=True)
@@ -651,7 +655,7 @@ def _number(text: str, *units: str) -> float | None:
     )
 
 
-def _differ(unit: str, other: str) -> bool:
+def _units_differ(unit: str, other: str) -> bool:
     return rules.folded(unit) != rules.folded(other)
 
 

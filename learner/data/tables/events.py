@@ -64,15 +64,15 @@ def followed(
         return numpy.where(placeholders[source], numpy.nan, dates)
 
     def explain(source: str, rows: Mask) -> None:
-        """Note in `lacking` that these rows have no time because of the column `source`."""
+        """Note in `without_time` that these rows have no time because of the column `source`."""
         if column.since:
-            lacking[Message(f"a placeholder date in {source}")] = rows & placeholders[source]
-            lacking[Message(f"no date in {source}")] = rows
+            without_time[Message(f"a placeholder date in {source}")] = rows & placeholders[source]
+            without_time[Message(f"no date in {source}")] = rows
         else:
-            lacking[no_value_in(source)] = rows
+            without_time[no_value_in(source)] = rows
 
     placeholders: dict[str, Mask] = {}
-    lacking: dict[Message, Mask] = {}
+    without_time: dict[Message, Mask] = {}
     times = read(name)
     starts = read(column.since) if column.since else numpy.zeros(len(times))
     if column.since:
@@ -86,7 +86,7 @@ def followed(
         times = numpy.where((has_event == 1) | uses_time_column, times, censoring_times)
         explain(column.censored_at, numpy.isnan(times) & (has_event == 0))
     explain(name, numpy.isnan(times))
-    return times - starts, lacking
+    return times - starts, without_time
 
 
 def without_negative(times: Numbers, table: Table) -> tuple[Numbers, Message, bool]:

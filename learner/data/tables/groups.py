@@ -112,7 +112,7 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
             continue
         if cells.numbers is not None and (cells.numbers > numpy.floor(cells.numbers)).any():
             continue  # numbers with fractions are measurements
-        candidate = Repeating(name, *_counted(cells))
+        candidate = Repeating(name, *_count_ids(cells))
         min_ids = MIN_NAMED if is_named else MIN_OTHERS
         has_repeats = candidate.ids < candidate.rows
         if candidate.ids < min_ids or not has_repeats:
@@ -124,7 +124,7 @@ def repeating(table: Table, names: Iterable[str], *, by_name: bool = False) -> l
     return [candidate for *_, candidate in sorted(ranked)]
 
 
-def _counted(cells: Cells) -> tuple[int, int]:
+def _count_ids(cells: Cells) -> tuple[int, int]:
     """How many ids a column of texts or whole numbers has, and how many rows have one."""
     if (numbers := cells.numbers) is not None:
         low = numpy.fmin.reduce(numbers)

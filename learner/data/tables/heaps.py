@@ -78,8 +78,8 @@ def _upper_heaps(values: Numbers, counts: Places, *, is_mirrored: bool) -> Numbe
         count = int(counts[place])
         # If many single values lie above this value, it is just a part of a long tail.
         is_in_thin_tail = (counts[place + 1 :] == 1).sum() >= count / 2
-        is_typed = values[place] == values[place].round(MAX_DECIMALS)
-        if count < 2 or is_in_thin_tail or not is_typed:
+        has_few_decimals = values[place] == values[place].round(MAX_DECIMALS)
+        if count < 2 or is_in_thin_tail or not has_few_decimals:
             continue
         # The rest is `values[:rest_end]`: all values below this one, without the strays.
         max_stray_rows = STRAYS * min(count, TAIL * counts[:place].sum())

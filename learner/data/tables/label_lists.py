@@ -110,12 +110,14 @@ def split_for_job(
         }
         known = {word.casefold() for word in words.values()}
         counts = _counts(table.columns[here])
-        others = [label for label in counts if label.casefold() not in known]
+        unknown_labels = [label for label in counts if label.casefold() not in known]
         # A draft leaves out labels that only one row has. So the job may lack such labels, as long
         # as it knows some of the table's labels.
-        are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
+        are_remarks = len(unknown_labels) < len(counts) and all(
+            counts[label] == 1 for label in unknown_labels
+        )
         # Any entry for this column in [data.values], even an empty one, accepts the other labels.
-        if others and not are_remarks and name not in own.values:
+        if unknown_labels and not are_remarks and name not in own.values:
             remedy = OwnSetting(
                 f"ask its author to add them, or write under [data.values]: {toml_value(name)} ="
                 f" {{}} to ignore them,"
@@ -124,12 +126,12 @@ def split_for_job(
                 " them",
             )
             message = Message(
-                f"{here} has labels that the job has not ({named(others)})",
+                f"{here} has labels that the job has not ({named(unknown_labels)})",
                 remedy,
-                page=f"{here} has labels that the study does not have ({named(others)})",
+                page=f"{here} has labels that the study does not have ({named(unknown_labels)})",
             )
             problems.append(Problem(labels[0], message, reasons.VALUES))
-        for label in others:
+        for label in unknown_labels:
             account.add(
                 Lost.UNREAD,
                 Message("a label that the job has not", page="a label that is not in the study"),
@@ -147,18 +149,18 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
     # Texts that are neither a list nor a word for an empty list become missing values.
-    known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
+    stated = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
     # An empty cell is normally a list without labels. It is a missing value if no cell has a list,
     # or if the job has a label for an empty list, such as "No Finding".
-    if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
-        known.discard("")
+    if stated == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
+        stated.discard("")
     elif count := cells.counts.get("", 0):
         why = "an empty cell counts as no label; write NA where the labels are not known"
         account.add(Lost.MERGED, why, name=name, count=count)
     table.columns = {other: column for other, column in table.columns.items() if other != name}
     for label, word in words.items():
         answers = dict.fromkeys(lists, "")
-        answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in known}
+        answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in stated}
         table.columns[label] = cells.with_texts(answers.__getitem__)
 
 

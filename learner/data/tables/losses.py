@@ -266,8 +266,8 @@ def _by_class(column: Column, values: Numbers) -> dict[str, int]:
         return {}
     # In a yes/no column, a positive value is "yes", the class 1. In a category, the comparison
     # leaves out NaN and negative values, which are no class.
-    places = values[~numpy.isnan(values)] > 0 if column.kind == "yes/no" else values[values >= 0]
-    counts = numpy.bincount(places.astype(numpy.int64)).tolist()
+    indices = values[~numpy.isnan(values)] > 0 if column.kind == "yes/no" else values[values >= 0]
+    counts = numpy.bincount(indices.astype(numpy.int64)).tolist()
     return {column.classes[place]: count for place, count in enumerate(counts) if count}
 
 

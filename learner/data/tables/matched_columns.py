@@ -125,7 +125,7 @@ def read_time(
     """
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
-    lacking: dict[Message, Mask] = {}
+    without_time: dict[Message, Mask] = {}
     for other in filter(None, (column.censored_at, column.since)):
         if question := table.unclear.get(pairs.get(other, "")):
             fitted.problems.append(
@@ -146,21 +146,21 @@ def read_time(
         if event not in fitted.values:  # it could not be read, which has been reported
             return {}
         has_event = events.happened(fitted.columns[event], fitted.values[event])
-        times, lacking = events.followed(name, column, cells, has_event)
+        times, without_time = events.followed(name, column, cells, has_event)
         if column.since:
             _note_date_codes(fitted, cells, own)
             own = _without_real_days(own, name)
         if numpy.isnan(times).all():
-            why = losses.either([reason for reason, rows in lacking.items() if rows.any()])
+            why = losses.either([reason for reason, rows in without_time.items() if rows.any()])
             fitted.problems.append(Problem(name, why.prefixed("every row has "), reasons.EMPTY))
             return {}
         table.columns[pairs[name]] = Cells(times)
     # From here on, the time is an ordinary column of numbers, but must not be negative.
     read_column(fitted, table, name, column, pairs[name], own)
-    lacking[Message("a negative time")] = fitted.values[name] < 0
+    without_time[Message("a negative time")] = fitted.values[name] < 0
     fitted.values[name], finding, are_many = events.without_negative(fitted.values[name], table)
     _report(fitted, name, finding, are_many)
-    return lacking
+    return without_time
 
 
 def _note_date_codes(fitted: MatchedTable, cells: Mapping[str, Cells], own: OwnTable) -> None:

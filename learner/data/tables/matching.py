@@ -109,7 +109,9 @@ def fit(
     # remove them from the table. `time` is '' in a job without such a time.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
-    times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings}
+    time_cells = {
+        name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings
+    }
     rows_without_time: dict[Message, Mask] = {}  # by reason
     # Step 3: read each column that the model uses, or report why it cannot be read. The time comes
     # last, because the event decides from which column each row's time is taken.
@@ -127,7 +129,7 @@ def fit(
         elif here in table.unclear:
             fitted.problems.append(Problem(name, table.unclear[here], reasons.UNCLEAR))
         elif name == time:
-            rows_without_time = read_time(fitted, table, times, pairs, own)
+            rows_without_time = read_time(fitted, table, time_cells, pairs, own)
         else:
             read_column(fitted, table, name, column, here, own)
     # Step 4: check the table as a whole, and complete the account.
@@ -137,7 +139,7 @@ def fit(
         fitted.problems.append(Problem(inputs[0], text, reasons.EMPTY))
     used = set(pairs.values())
     fitted.unused = [heading for heading in headings if heading not in used]
-    present = [name for name in columns if pairs.get(name) in headings and name not in times]
+    present = [name for name in columns if pairs.get(name) in headings and name not in time_cells]
     _complete_account(fitted, present, rows_without_time)
     if can_ask:
         fitted.problems += fitted.questions
@@ -249,10 +251,10 @@ def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
 
 
 def _complete_account(
-    fitted: MatchedTable, present: list[str], lacking: Mapping[Message, Mask]
+    fitted: MatchedTable, present: list[str], without_time: Mapping[Message, Mask]
 ) -> None:
     """Add whole columns and rows to the account. `present` names the job's columns that the table
-    has. `lacking` has the rows without a time to an event, by reason.
+    has. `without_time` has the rows without a time to an event, by reason.
     """
     for name in present:
         if fitted.columns[name].kind == "left out":
@@ -265,6 +267,6 @@ def _complete_account(
         fitted.account.add(
             Lost.COLUMNS, Message("not in the job", page="not in the study"), name=name
         )
-    fitted.stops += losses.count_rows(fitted.account, fitted.columns, fitted.values, lacking)
+    fitted.stops += losses.count_rows(fitted.account, fitted.columns, fitted.values, without_time)
     if not fitted.stops:
         fitted.emptied = losses.emptied_inputs(fitted.columns, fitted.values)

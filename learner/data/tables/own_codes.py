@@ -222,11 +222,12 @@ def date_text(days: float) -> str:
 
 def _dated(cells: Cells, convention: str) -> Cells:
     """Turn a column's numbers into dates, by a `convention` in DATE_NUMBERS. Other cells stay."""
-    same = cells.as_texts
-    numbers = numpy.array([number(text) for text in same.texts], numpy.float64)
+    text_cells = cells.as_texts
+    numbers = numpy.array([number(text) for text in text_cells.texts], numpy.float64)
     days = counted_days(numbers, convention).tolist()
     return of_places(
-        (date_text(day) or text for day, text in zip(days, same.texts, strict=True)), same.places
+        (date_text(day) or text for day, text in zip(days, text_cells.texts, strict=True)),
+        text_cells.places,
     )
 
 
@@ -234,5 +235,5 @@ def in_jobs_words(cells: Cells, words: OwnWords) -> Cells:
     """Replace the owner's words in a column by the job's values. `words` maps each value to the
     owner's words.
     """
-    jobs = {folded(here): value for value, here in word_pairs(words)}
-    return cells.as_texts.with_texts(lambda text: jobs.get(folded(text), text))
+    value_by_word = {folded(word): value for value, word in word_pairs(words)}
+    return cells.as_texts.with_texts(lambda text: value_by_word.get(folded(text), text))

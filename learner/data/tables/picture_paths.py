@@ -62,16 +62,18 @@ class Finder:
         if not _has_value(written) or "\0" in written:
             return ""
         # A path that begins with the folder's own name may also be relative to the parent folder.
-        places = [self._folder / os.path.expanduser(written)]
+        candidates = [self._folder / os.path.expanduser(written)]
         if written.startswith(f"{self._folder.name}/"):
-            places.append(self._folder.parent / written)
+            candidates.append(self._folder.parent / written)
         if self._upload is not None:
             # An uploaded table must not reach files outside its upload, for example with "..".
-            normalized = (Path(os.path.normpath(place)) for place in places)
-            places = [place for place in normalized if _is_inside(place, self._upload)]
-        for place in places:
-            if os.path.isfile(place):
-                return str(place)
+            normalized = (Path(os.path.normpath(candidate)) for candidate in candidates)
+            candidates = [
+                candidate for candidate in normalized if _is_inside(candidate, self._upload)
+            ]
+        for candidate in candidates:
+            if os.path.isfile(candidate):
+                return str(candidate)
         # It is no path of a file, so try it as a name. Systems encode accents differently, and NFC
         # makes them equal.
         return self._by_name.get(unicodedata.normalize("NFC", written), "")

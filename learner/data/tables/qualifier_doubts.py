@@ -193,12 +193,12 @@ def _unit_doubts(
         # All rows should have the unit that the measurement's heading or the job states. The most
         # frequent unit is wanted instead if neither states one, if the units are numeric codes, or
         # if the owner converts the whole column with a factor.
-        wanted = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
-        if qualified and number(wanted) is None and not by_column(own.factors, qualified, own):
-            wanted = unit_in(qualified[0]) or used[qualified[0]].unit or wanted
+        expected = max((unit for unit in units if unit != NO_UNIT), key=units.__getitem__)
+        if qualified and number(expected) is None and not by_column(own.factors, qualified, own):
+            expected = unit_in(qualified[0]) or used[qualified[0]].unit or expected
         for unit, rows in units.items():
-            if _unit_key(unit) != _unit_key(wanted) and (qualified or unit != NO_UNIT):
-                yield QualifierDoubt(heading, unit, rows, qualified, wanted, is_by_position)
+            if _unit_key(unit) != _unit_key(expected) and (qualified or unit != NO_UNIT):
+                yield QualifierDoubt(heading, unit, rows, qualified, expected, is_by_position)
 
 
 def _form_doubts(

@@ -103,13 +103,13 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
     # The columns that the job's base reads get their features together, at the end, so that each
     # distinct text is encoded only once.
     begin = 0
-    are_all = bool(usable.all())
+    are_all_usable = bool(usable.all())
     encoded = []
     by_base = [] if encoding is None else rules.base_columns(column_rules)
     for name in rules.read_columns(column_rules):
         column = fitted.columns[name]
         values = fitted.values.pop(name)
-        values = values if are_all else values[usable]
+        values = values if are_all_usable else values[usable]
         end = begin + rules.inputs_of(column_rules[name])
         texts = fitted.texts.pop(name).only(usable) if column.kind in rules.WRITTEN else None
         write_inputs(x[:, begin:end], column, values, None if name in by_base else texts)
@@ -124,8 +124,8 @@ def inputs(fitted: MatchedTable, usable: Mask, encoding: CellEncoding | None = N
 def _targets(fitted: MatchedTable, names: list[str], usable: Mask) -> Any:
     """Build y: class numbers, standardized numbers, labels of 0 or 1, or (time, event)."""
     if pair := events.time_and_event(fitted.columns):
-        time, state = (fitted.values.pop(name)[usable] for name in pair)
-        happened = events.happened(fitted.columns[pair[1]], state)
+        time, status = (fitted.values.pop(name)[usable] for name in pair)
+        happened = events.happened(fitted.columns[pair[1]], status)
         if not happened.any():
             fitted.note(pair[1], "no row has the event, so this table teaches nothing")
         with numpy.errstate(over="ignore"):  # the task refuses infinite values later

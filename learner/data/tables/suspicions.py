@@ -99,8 +99,8 @@ def other_unit(known: Numbers, column: Column) -> str:
     ratio = median / typical if typical else math.inf
     if column.log_around:
         # A skewed amount is judged by the ratio alone. With few rows, the limit is much wider.
-        times = SKEWED_TIMES if (known > 0).sum() >= MIN_COMPARED_ROWS else SKEWED_TIMES**2
-        is_far = median > 0 and not 1 / times < ratio < times
+        factor = SKEWED_TIMES if (known > 0).sum() >= MIN_COMPARED_ROWS else SKEWED_TIMES**2
+        is_far = median > 0 and not 1 / factor < ratio < factor
         # If the amounts span several powers of ten, their median moves far by chance. So the
         # typical value must also lie outside the middle 60% of the numbers.
         if is_far:
@@ -114,12 +114,12 @@ def other_unit(known: Numbers, column: Column) -> str:
         # The other sign: the mean and the spread are both far off, and by about the same factor,
         # because a unit scales both alike.
         if not is_far and len(known) >= MIN_COMPARED_ROWS and own_spread and mean * typical > 0:
-            times = mean / typical
+            factor = mean / typical
             spread_ratio = own_spread / spread
             are_both_far = (
-                max(times, spread_ratio) < 1 / FAR_TIMES or min(times, spread_ratio) > FAR_TIMES
+                max(factor, spread_ratio) < 1 / FAR_TIMES or min(factor, spread_ratio) > FAR_TIMES
             )
-            is_far = are_both_far and 1 / SIMILAR_TIMES < times / spread_ratio < SIMILAR_TIMES
+            is_far = are_both_far and 1 / SIMILAR_TIMES < factor / spread_ratio < SIMILAR_TIMES
     if not is_far:
         return ""
     # Show the ratio with two significant digits, and without an exponent.

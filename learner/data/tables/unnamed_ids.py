@@ -110,9 +110,9 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
         name = suspect.column.name
         ranks = candidates[name]
         # If the column is constant within several accepted ids, use the one with the fewest values.
-        finer = [other for other in accepted_ranks if _is_constant_within(ranks, other)]
-        if finer:
-            _, rows = numpy.unique(min(finer, key=numpy.max), return_index=True)
+        enclosing = [other for other in accepted_ranks if _is_constant_within(ranks, other)]
+        if enclosing:
+            _, rows = numpy.unique(min(enclosing, key=numpy.max), return_index=True)
             rows = rows[ranks[rows] >= 0]
             if len(rows) == suspect.column.ids:  # another number for the same patients
                 is_id = _look_assigned(table.columns[name])

@@ -27,17 +27,17 @@ def by_labels(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells |
     own = {*map(folded, own_words)}
     if not column.labels or texts.numbers is not None or (own and cells.legend):
         return None
-    values = {
+    value_by_label = {
         word: value for word, value in values_by_label(as_rule(column)).items() if word not in own
     }
     # The cells that may be labels: the job's labels, and all other texts that are no numbers.
     words = {
         text: rows
         for text, rows in texts.counts.items()
-        if folded(text) in values or not (is_missing(text) or number(text) is not None)
+        if folded(text) in value_by_label or not (is_missing(text) or number(text) is not None)
     }
-    labelled_rows = sum(rows for text, rows in words.items() if folded(text) in values)
+    labelled_rows = sum(rows for text, rows in words.items() if folded(text) in value_by_label)
     # A file's own labels are used only if nearly all of them are the job's labels.
     if not labelled_rows or (cells.legend and labelled_rows < MOSTLY * sum(words.values())):
         return None
-    return texts.with_texts(lambda text: values.get(folded(text), text))
+    return texts.with_texts(lambda text: value_by_label.get(folded(text), text))

@@ -104,7 +104,7 @@ def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | Non
             # A record may be 1, 2, 3 too. So take this row for a subheading only if it follows
             # another one, or if one of its numbers is foreign to its column.
             columns = (_column(rows[place + 1 :], index) for index in range(width))
-            if not subheadings and not any(map(_lacks, columns, map(tidy, row.cells))):
+            if not subheadings and not any(map(_is_foreign_to, columns, map(tidy, row.cells))):
                 break
         else:
             contradictions = _count_contradictions(rows, place, first_sure_record)
@@ -151,7 +151,7 @@ def _numbers_the_columns(row: Row) -> bool:
     )
 
 
-def _lacks(column: Sequence[str], cell: str) -> bool:
+def _is_foreign_to(column: Sequence[str], cell: str) -> bool:
     """Whether a column has only repeated values, and the cell is none of them."""
     return min(Counter(column).values(), default=0) > 1 and cell not in column
 
@@ -213,11 +213,11 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
     if header is None or not header.place:
         return 0
     with contextlib.suppress(Unclear):
-        place, _ = _header_below_titles(rows, preparation)
+        simple_place, _ = _header_below_titles(rows, preparation)
         # A line that begins with # stands, because stored jobs may have their names from it.
-        if place >= header.place or rows[place].cells[0].startswith("#"):
+        if simple_place >= header.place or rows[simple_place].cells[0].startswith("#"):
             return 0
-        if is_inside_table(rows, header.place, names_at=place):
+        if is_inside_table(rows, header.place, names_at=simple_place):
             return 0
     return header.place
 
@@ -265,8 +265,8 @@ def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int
             continue
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
-        is_explained = preparation >= SUBHEADINGS and _subheadings(rows_below, width)[0]
-        if not is_explained and _has_second_header(names, full_rows):
+        has_subheadings = preparation >= SUBHEADINGS and _subheadings(rows_below, width)[0]
+        if not has_subheadings and _has_second_header(names, full_rows):
             raise Unclear(
                 Message(
                     f"lines {row.begin} and {rows_below[0].begin} both look like column names",

@@ -57,10 +57,10 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     from pyarrow import ArrowException, parquet, py_buffer
 
     # Check the footer's size before pyarrow parses it, and the metadata before any row is read.
-    whole = packed.whole()
-    with io.BytesIO(whole) if isinstance(whole, bytes) else whole.open("rb") as raw:
+    source = packed.whole()
+    with io.BytesIO(source) if isinstance(source, bytes) else source.open("rb") as raw:
         sizes.check_parquet_footer(raw)
-    path = py_buffer(whole) if isinstance(whole, bytes) else whole
+    path = py_buffer(source) if isinstance(source, bytes) else source
     try:
         with parquet.ParquetFile(path) as file:
             metadata = file.metadata
@@ -257,8 +257,8 @@ def _texts(column: Any) -> Cells:
 
     if not types.is_dictionary(column.type):
         column = column.cast(pyarrow.string()).dictionary_encode()
-    whole = column.unify_dictionaries().combine_chunks()
-    array = whole.chunk(0) if isinstance(whole, pyarrow.ChunkedArray) else whole
+    combined = column.unify_dictionaries().combine_chunks()
+    array = combined.chunk(0) if isinstance(combined, pyarrow.ChunkedArray) else combined
     values = array.dictionary
     if types.is_binary(values.type) or types.is_large_binary(values.type):
         values = values.cast(pyarrow.string())

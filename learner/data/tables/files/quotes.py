@@ -192,12 +192,12 @@ def _cells(line: str, separator: str) -> list[str]:
     line = line.rstrip("\r\n")
     if '"' not in line:
         return line.split(separator)
-    matches = _cell(separator).findall(line + separator)
+    matches = _cell_pattern(separator).findall(line + separator)
     return [quoted.replace('""', '"') + rest + plain for quoted, rest, plain in matches]
 
 
 @functools.cache
-def _cell(separator: str) -> re.Pattern[str]:
+def _cell_pattern(separator: str) -> re.Pattern[str]:
     """Return the pattern of one cell and the separator after it. Its three groups are the text
     within quotation marks, any text after the closing mark, and the text of a cell without quoting.
     """

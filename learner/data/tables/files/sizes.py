@@ -54,10 +54,10 @@ def check_cells(count: int) -> None:
 def check_parquet_footer(file: IO[bytes]) -> None:
     """Check the size of a Parquet file's footer, which its last 8 bytes state (4 for the size, 4
     for "PAR1"). Raises Unclear, OSError."""
-    size = file.seek(max(file.seek(0, os.SEEK_END) - 8, 0))
+    footer_end = file.seek(max(file.seek(0, os.SEEK_END) - 8, 0))
     claimed = int.from_bytes(file.read(4), "little")
     # A footer that claims to be larger than the file is damaged, which pyarrow reports.
-    if MAX_FOOTER_BYTES < claimed < size:
+    if MAX_FOOTER_BYTES < claimed < footer_end:
         raise Unclear(
             Message(
                 f"describes its columns in {amount(claimed)}, and the limit is"

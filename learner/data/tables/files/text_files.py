@@ -406,8 +406,8 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LeftOutNote(f"line {line} is {note}" if line else note))
         return notes
-    telling = wrong or filled or [*range(len(rejected))]
-    raise _ragged_error(form, rejected, telling, lines(telling[:SHOWN_LINES]))
+    reported = wrong or filled or [*range(len(rejected))]
+    raise _ragged_error(form, rejected, reported, lines(reported[:SHOWN_LINES]))
 
 
 def _ragged_error(
