@@ -92,12 +92,12 @@ class Signs:
         blocks = 1 + (values - 1 >> self._low_bits)
         # The number of bits in each section: the magnitudes, the unary counts of the blocks, the
         # lower bits of the places, and the signs.
-        self._parts = [16 * groups, count + blocks, self._low_bits * count, count]
-        self.words = -(-sum(self._parts) // 32)
+        self._section_bits = [16 * groups, count + blocks, self._low_bits * count, count]
+        self.words = -(-sum(self._section_bits) // 32)
 
     def write(self, places: Tensor, differences: Tensor) -> Tensor:
         """Encode the changes; see `Encoding.write`."""
-        unary = torch.zeros(self._parts[1], dtype=torch.bool)
+        unary = torch.zeros(self._section_bits[1], dtype=torch.bool)
         # Unary code: change number i in block b sets bit b + i.
         unary[(places >> self._low_bits) + torch.arange(self._count)] = True
         # [count, low_bits] of 0 or 1, the least significant bit first.
@@ -119,7 +119,7 @@ class Signs:
     def read(self, words: Tensor) -> tuple[Tensor, Tensor] | None:
         """Decode the changes; see `Encoding.read`."""
         data = words.contiguous().view(torch.uint8)
-        magnitude_bytes = self._parts[0] // 8
+        magnitude_bytes = self._section_bits[0] // 8
         magnitudes = (
             data[:magnitude_bytes]
             .view(torch.bfloat16)
@@ -127,9 +127,9 @@ class Signs:
             .repeat_interleave(PER_MAGNITUDE)[: self._count]
         )
         bits = np.unpackbits(
-            data[magnitude_bytes:].numpy(), count=sum(self._parts[1:]), bitorder="little"
+            data[magnitude_bytes:].numpy(), count=sum(self._section_bits[1:]), bitorder="little"
         )
-        unary, lower_bits, is_negative = torch.split(torch.from_numpy(bits), self._parts[1:])
+        unary, lower_bits, is_negative = torch.split(torch.from_numpy(bits), self._section_bits[1:])
         one_bits = unary.nonzero()[:, 0]
         if len(one_bits) != self._count:
             return None

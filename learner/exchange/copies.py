@@ -54,8 +54,8 @@ class Copies:
         self._start = start
         # This peer's public copy; None if the next message must be sent whole.
         self._own = None if start is None else Copy(start.clone(), NO_PLACES)
-        self._sent = torch.empty(0)  # the last changes, int32 [words]
-        self._sent_round = 0  # the round of those changes
+        self._last_changes = torch.empty(0)  # the last changes, int32 [words]
+        self._last_round = 0  # the round of those changes
         # For each neighbour, the last round whose changes its copy includes, and that copy.
         self._theirs: dict[str, tuple[int, Copy]] = {}
 
@@ -74,9 +74,11 @@ class Copies:
         The bytes are the changes, or the whole copy for the first message of a model.
         """
         is_first = self._own is None
-        self._sent, self._own = self._top_k.send(dense(message, self._values)[0], self._own)
-        self._sent_round = command.round
-        words = self._top_k.encode(self._own, self._sent) if is_first else self._sent
+        self._last_changes, self._own = self._top_k.send(dense(message, self._values)[0], self._own)
+        self._last_round = command.round
+        words = (
+            self._top_k.encode(self._own, self._last_changes) if is_first else self._last_changes
+        )
         return Sent(first_row(message), self._own.values, words.numpy().data.cast("B"))
 
     def own(self) -> tuple[int, Tensor]:
@@ -84,7 +86,7 @@ class Copies:
         LearnerError."""
         if self._own is None:
             raise LearnerError("job", "no message of this model has been sent yet")
-        return self._sent_round, self._top_k.encode(self._own, self._sent)
+        return self._last_round, self._top_k.encode(self._own, self._last_changes)
 
     def mean(self, command: Mix, sent: Sent, others: Sequence[Arrival]) -> Average[Vector]:
         """Update the senders' copies, and mix them with this peer's copy. What this peer has not
@@ -131,12 +133,12 @@ class Copies:
             self._theirs[peer] = round, copy
         return copy is not None
 
-    def _add(self, peer: str, round: int, part: Tensor) -> bool:
-        """Add a neighbour's changes to its copy. `part` has the changes of one or more successive
+    def _add(self, peer: str, round: int, words: Tensor) -> bool:
+        """Add a neighbour's changes to its copy. `words` has the changes of one or more successive
         rounds, of which `round` is the last. Return False if they do not fit the copy that this
         peer has, or are invalid.
         """
-        changes = part.view(-1, self.message_bytes // 4)
+        changes = words.view(-1, self.message_bytes // 4)
         # The changes of all rounds from 1 on apply to the initial model.
         if self._start is not None and len(changes) == round:
             self._theirs[peer] = 0, Copy(self._start.clone(), NO_PLACES)

@@ -169,12 +169,14 @@ class Influence:
         if kept is None:
             return Judged()
         peer, model, weight = kept
-        if (pair := self._losses(model, weight)) is None:
+        if (pair := self._losses_without_and_with(model, weight)) is None:
             return Judged()
         judged = self._verdicts.add(peer, *pair)
         return replace(judged, seconds=time.perf_counter() - began)
 
-    def _losses(self, model: Tensor, weight: float) -> tuple[Losses, Losses] | None:
+    def _losses_without_and_with(
+        self, model: Tensor, weight: float
+    ) -> tuple[Losses, Losses] | None:
         """Compute the losses without and with a neighbour's `model`, float32 [1, …].
         To save memory, that tensor is overwritten.
         """
@@ -208,13 +210,17 @@ class Influence:
         groups = rows if data.test_groups is None else data.test_groups[rows]
         return _of_records(record_losses, self._objective.task, y, groups)
 
-    def _script_losses(self, seen: Evaluation) -> Losses | None:
+    def _script_losses(self, evaluation: Evaluation) -> Losses | None:
         """Return a script's loss for each record if it gives its outputs, else its mean loss."""
-        if seen.predictions is None:
-            return None if seen.loss is None else Losses(torch.tensor([seen.loss]).double())
-        rows = self._choose_records(len(seen.predictions))
+        if evaluation.predictions is None:
+            return (
+                None
+                if evaluation.loss is None
+                else Losses(torch.tensor([evaluation.loss]).double())
+            )
+        rows = self._choose_records(len(evaluation.predictions))
         task = self._objective.task
-        predictions = seen.predictions.only(rows)
+        predictions = evaluation.predictions.only(rows)
         groups = rows if predictions.groups is None else predictions.groups
         return _of_records(
             task.losses(predictions.outputs, predictions.y), task, predictions.y, groups

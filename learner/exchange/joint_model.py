@@ -59,7 +59,7 @@ class JointModel:
     def __init__(self, algorithm: Algorithm) -> None:
         self.arithmetic = joint_round_of(algorithm)
         self._algorithm = algorithm
-        self._count = self.arithmetic.weight_count  # the number of exchanged weights
+        self._weight_count = self.arithmetic.weight_count  # w, the exchanged weights
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._digested: Tensor | None = None
@@ -94,7 +94,7 @@ class JointModel:
         self._has_start = True
         self._may_be_shared = True
         if START not in algorithm.memory:
-            start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._count]
+            start = take_to_cpu(algorithm.x, algorithm.exchanged_ranges)[:, : self._weight_count]
             algorithm.memory = algorithm.memory | {START: start}
 
     def drop(self) -> None:
@@ -147,7 +147,7 @@ class JointModel:
 
         After a turn alone, `dpsgd` has no old reference. The weights after the turn replace it.
         """
-        state = joint_state.decode(data, weight_count=self._count, digest=command.digest)
+        state = joint_state.decode(data, weight_count=self._weight_count, digest=command.digest)
         self._ensure_start()
         old_reference = self.arithmetic.reference()
         remainder = self.remainder()
@@ -200,7 +200,7 @@ class JointModel:
         memory = self._algorithm.memory
         if REMAINDER in memory:
             return self.arithmetic.blocks.array(memory[REMAINDER])
-        return numpy.zeros(self._count, numpy.float32)
+        return numpy.zeros(self._weight_count, numpy.float32)
 
     def mean(self, own: Arrival, others: Sequence[Arrival]) -> Average[JointMean]:
         """Describe the weighted mean of all members' messages, in the order of their ids."""
@@ -217,7 +217,7 @@ class JointModel:
             mean.shares_of_others,
             mean.rejected,
             consensus_distance(samples, len(samples[0])),
-            lambda sender: self._beside_own_model(mean.valid[sender], mean),
+            lambda sender: self._senders_model(mean.valid[sender], mean),
         )
 
     def _sample_of(self, message: Message) -> Tensor:
@@ -229,7 +229,7 @@ class JointModel:
         parts = [reference.values(block) + message.changes.values(block) for block in blocks]
         return torch.from_numpy(numpy.concatenate(parts))
 
-    def _beside_own_model(self, message: Message, mean: _JointMean) -> Vector:
+    def _senders_model(self, message: Message, mean: _JointMean) -> Vector:
         """Return the sender's model, for `influence`. The round has replaced the reference by now,
         so compute it as this peer's new model + the sender's changes − the mean changes.
         """
@@ -241,7 +241,7 @@ class JointModel:
             changes = ((share, term.changes.values(block)) for share, term in mean.terms)
             model[block.part] += message.changes.values(block) - weighted_sum(changes, block.size)
         # The buffers, such as BatchNorm statistics, follow the weights. They are the sender's own.
-        model[self._count :] = message.exact[: algorithm.fragments.exact]
+        model[self._weight_count :] = message.exact[: algorithm.fragments.exact]
         return torch.from_numpy(model)
 
 

@@ -109,16 +109,16 @@ class NeighbourCopies:
             return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
-    def _updated(self, sent: Arrival, message: Message) -> _Copy | None:
+    def _updated(self, arrival: Arrival, message: Message) -> _Copy | None:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
-        old_name = _name_in(sent.form)
-        name = f"{zlib.crc32(sent.payload, zlib.crc32(old_name.encode())):08x}"
+        old_name = _name_in(arrival.form)
+        name = f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
         if not old_name:
-            self._copies.pop(sent.sender, None)  # to free its memory first
+            self._copies.pop(arrival.sender, None)  # to free its memory first
             return _Copy(self._copy_of(by_block(message.whole)), name)
-        if (copy := self._find(sent.sender, old_name)) is None:
+        if (copy := self._find(arrival.sender, old_name)) is None:
             return None
 
         def add_changes(block: Block) -> None:

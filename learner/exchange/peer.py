@@ -250,12 +250,12 @@ class GossipExchange:
         sender with the form `MinusOwnEarlier`. Raises LearnerError (layout) for a wrong length.
         """
         others = command.others
-        compared = [other.sender for other in others if other.form == MinusOwnEarlier()]
+        with_earlier = [other.sender for other in others if other.form == MinusOwnEarlier()]
         sizes = [
             self.message_bytes if other.size_bytes is None else other.size_bytes for other in others
         ]
-        parts = split(payload, sizes + [self.message_bytes] * len(compared))
-        earlier = dict(zip(compared, parts[len(others) :], strict=True))
+        parts = split(payload, sizes + [self.message_bytes] * len(with_earlier))
+        earlier = dict(zip(with_earlier, parts[len(others) :], strict=True))
         return [
             Arrival(
                 other.sender, other.weight, other.form, part, earlier.get(other.sender, NO_PAYLOAD)
