@@ -61,13 +61,13 @@ def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
     if round not in rounds:
         known = ", ".join(map(str, rounds))
         raise LearnerError("job", f"run {run.run} has no models of round {round}, but of {known}")
-    shot = results.snapshot(run, round)
+    snapshot = results.snapshot(run, round)
     if match["peer"] is None:
-        return run, shot.mixed.mean(0)
-    if int(match["peer"]) >= len(shot.local):
-        message = f"run {run.run} has the peers 0 to {len(shot.local) - 1}, not {match['peer']}"
+        return run, snapshot.mixed.mean(0)
+    if int(match["peer"]) >= len(snapshot.local):
+        message = f"run {run.run} has the peers 0 to {len(snapshot.local) - 1}, not {match['peer']}"
         raise LearnerError("job", message)
-    return run, shot.local[int(match["peer"])]
+    return run, snapshot.local[int(match["peer"])]
 
 
 def _draw(path: Path, title: str, by_name: dict[str, lines.Line]) -> None:

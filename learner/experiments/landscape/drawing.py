@@ -164,10 +164,10 @@ def _at(plane: Plane, axis: int, number: int, size: int) -> float:
 
 
 def _plane(
-    shots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
+    snapshots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
 ) -> tuple[Plane, float | None]:
     """Return the plane of this kind, and `Landscape.variance`. Raises LearnerError (job)."""
-    last = shots[-1]
+    last = snapshots[-1]
     average = last.mixed.mean(0)
     if kind == "random":
         return random_plane(average, evaluator.layout, evaluator.job.seed), None
@@ -181,18 +181,22 @@ def _plane(
         ), None
     if kind == "paths":
         paths = {
-            f"peer {peer}": torch.stack([shot.local[peer] for shot in shots])
+            f"peer {peer}": torch.stack([snapshot.local[peer] for snapshot in snapshots])
             for peer in range(len(last.local))
         }
-        start = shots[0].start.mean(0)
-        paths[AVERAGE] = torch.stack([start, *(shot.mixed.mean(0) for shot in shots)])
+        start = snapshots[0].start.mean(0)
+        paths[AVERAGE] = torch.stack([start, *(snapshot.mixed.mean(0) for snapshot in snapshots)])
         return principal_plane(paths)
     raise LearnerError("job", f"{kind!r} is no landscape; known: random, models, paths")
 
 
-def _buffer_range(shots: list[Snapshot], trained: int) -> Tensor:
+def _buffer_range(snapshots: list[Snapshot], trained: int) -> Tensor:
     """The least and the largest value of each buffer in all models, float32 [2, d − trained]."""
-    stages = [stage for shot in shots for stage in (shot.start, shot.local, shot.mixed)]
+    stages = [
+        stage
+        for snapshot in snapshots
+        for stage in (snapshot.start, snapshot.local, snapshot.mixed)
+    ]
     buffers = torch.cat([models[:, trained:] for models in stages])
     return torch.stack([buffers.amin(0), buffers.amax(0)])
 

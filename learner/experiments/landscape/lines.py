@@ -50,8 +50,8 @@ def line(
 ) -> Line:
     """Evaluate the line between two models, float32 [d]. Their buffers are interpolated too."""
     fractions = torch.linspace(0, 1, points)[:, None]
-    seen = evaluator.evaluate((1 - fractions) * start + fractions * end, samples)
-    return Line([float("nan") if e.loss is None else e.loss for e in seen])
+    evaluations = evaluator.evaluate((1 - fractions) * start + fractions * end, samples)
+    return Line([float("nan") if e.loss is None else e.loss for e in evaluations])
 
 
 def layer_lines(
@@ -64,8 +64,8 @@ def layer_lines(
     """Evaluate one line for each layer. Only that layer's values move from `start` to `end`."""
     by_layer = {}
     for name, chosen in layers(evaluator.layout).items():
-        there = torch.where(chosen, end, start)
-        by_layer[name] = line(evaluator, start, there, samples, points)
+        layer_end = torch.where(chosen, end, start)
+        by_layer[name] = line(evaluator, start, layer_end, samples, points)
     return by_layer
 
 

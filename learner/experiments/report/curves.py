@@ -32,18 +32,18 @@ def plot(path: Path, title: str, results: Sequence[tuple[Spec, Outcome]]) -> Non
     """
     drawn = figure()
     lines = _by_label(results)
-    predicts = any(f.accuracy for runs in lines.values() for run in runs for f in run)
-    axes = drawn.subplots(1, 2 if predicts else 1, squeeze=False)
+    has_accuracy = any(f.accuracy for runs in lines.values() for run in runs for f in run)
+    axes = drawn.subplots(1, 2 if has_accuracy else 1, squeeze=False)
     for number, (label, runs) in enumerate(lines.items()):
         line_style = {
             "color": f"C{number % COLOURS}",
             "linestyle": STYLES[number // COLOURS % len(STYLES)],
             "label": label,
         }
-        if predicts:
+        if has_accuracy:
             _draw_accuracy(axes[0][0], runs, line_style, band=len(lines) <= BANDS)
         _draw_distance(axes[0][-1], runs, line_style)
-    if predicts:
+    if has_accuracy:
         _finish(axes[0][0], "held-out accuracy, %")
     _finish(axes[0][-1], "relative consensus distance")
     axes[0][-1].set_yscale("log")
@@ -66,7 +66,7 @@ def _by_label(results: Sequence[tuple[Spec, Outcome]]) -> dict[str, list[list[Fi
 def _draw_accuracy(
     axes: Axes, runs: list[list[Figures]], line_style: dict[str, Any], *, band: bool
 ) -> None:
-    rounds, columns = _columns(runs, lambda figures: [100 * a for a in figures.accuracy])
+    rounds, columns = _values_by_round(runs, lambda figures: [100 * a for a in figures.accuracy])
     axes.plot(rounds, [sum(c) / len(c) for c in columns], **line_style)
     if band:
         low = [min(c) for c in columns]
@@ -75,13 +75,13 @@ def _draw_accuracy(
 
 
 def _draw_distance(axes: Axes, runs: list[list[Figures]], line_style: dict[str, Any]) -> None:
-    rounds, columns = _columns(
+    rounds, columns = _values_by_round(
         runs, lambda figures: [] if not figures.distance else [figures.distance]
     )
     axes.plot(rounds, [sum(c) / len(c) for c in columns], **line_style)
 
 
-def _columns(runs: list[list[Figures]], values: Any) -> tuple[list[int], list[list[float]]]:
+def _values_by_round(runs: list[list[Figures]], values: Any) -> tuple[list[int], list[list[float]]]:
     """The rounds that have values, and for each the values of all seeds."""
     by_round: dict[int, list[float]] = {}
     for run in runs:

@@ -110,7 +110,7 @@ def _heading(text: str, level: int) -> Any:
     return Div(text=f"<h{level}>{html.escape(text)}</h{level}>", width=WIDTH)
 
 
-def _rows(rows: Sequence[Sequence[str]]) -> str:
+def _html_table(rows: Sequence[Sequence[str]]) -> str:
     """A table; the first row is its head."""
     head, *others = rows
     cells = "".join(f"<th>{html.escape(cell)}</th>" for cell in head)
@@ -138,7 +138,7 @@ def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
         head.append("warning")
         for line, row in zip(lines, rows, strict=True):
             row.append(line.warning)
-    return _rows([head, *rows])
+    return _html_table([head, *rows])
 
 
 def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
@@ -207,13 +207,16 @@ def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[
     rows = [["", "before the exchange, nats", "after it"]]
     for label, of_runs in groups.items():
         means = [
-            _mean([value for measures in of_runs for value in measures.get(name, [])])
+            _mean_text([value for measures in of_runs for value in measures.get(name, [])])
             for name in ("barrier", "barrier_mixed")
         ]
         rows.append([label, *means])
     if len(rows) == 1:
         return []
-    return [_heading("Loss barriers between the models of two peers", 2), Div(text=_rows(rows))]
+    return [
+        _heading("Loss barriers between the models of two peers", 2),
+        Div(text=_html_table(rows)),
+    ]
 
 
 def _over_rounds(
@@ -242,12 +245,12 @@ def _over_rounds(
                 for round in rounds
             ]
             if any(values):
-                rows.append([label, name, *map(_mean, values)])
+                rows.append([label, name, *map(_mean_text, values)])
     heading = "Measures over the rounds: means over clients and seeds"
-    return [_heading(heading, 2), Div(text=_rows(rows))]
+    return [_heading(heading, 2), Div(text=_html_table(rows))]
 
 
-def _mean(values: list[float]) -> str:
+def _mean_text(values: list[float]) -> str:
     return number(statistics.fmean(values)) if values else "–"
 
 
@@ -260,16 +263,16 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
         for name in PREDICTORS:
             association = associate(measured, name, target)
             if association is not None:
-                rows.append(_association(association))
+                rows.append(_association_row(association))
     if len(rows) == 1:
         return []
     return [
         _heading("What predicts a client's accuracy and contribution?", 2),
-        Div(text=_rows(rows)),
+        Div(text=_html_table(rows)),
     ]
 
 
-def _association(association: Association) -> list[str]:
+def _association_row(association: Association) -> list[str]:
     interval = f"{association.low:+.2f} to {association.high:+.2f}"
     return [
         association.measure,

@@ -69,13 +69,13 @@ class Keys:
             digest = hashlib.blake2b(digest_size=16)
             for x, y in ((loaded.x_train, loaded.y_train), (loaded.x_test, loaded.y_test)):
                 digest.update(repr(tuple(x.shape)).encode())
-                digest.update(_some(x).contiguous().numpy().tobytes())
+                digest.update(_hashed_samples(x).contiguous().numpy().tobytes())
                 digest.update(y.contiguous().numpy().tobytes())
             self._data[settings] = digest.hexdigest()
         return self._data[settings]
 
 
-def _some(x: Inputs) -> Tensor:
+def _hashed_samples(x: Inputs) -> Tensor:
     """Return the samples to hash: all if they are in memory, and else READ_SAMPLES of them."""
     if isinstance(x, Tensor):
         return x
