@@ -80,7 +80,7 @@ class Note:
 class Problem(Note):
     """A reason why a table does not fit the job. The message is only for the table's owner."""
 
-    # The reason code (`learner.job.reasons`). Other peers learn only this code and the column.
+    # From `learner.job.reasons`. Other peers learn only this code and the column.
     code: str
     is_guess: bool = False  # true if only the distribution of the numbers suggests the problem
 
@@ -98,19 +98,18 @@ class Conversion:
     notes: list[Note] = field(default_factory=list)
 
     def before_labels(self, cells: Cells) -> Cells:
-        """Replace the owner's words now, if some cells have the job's value labels, such as
-        "female" for 1. Otherwise the method `values` replaces them later.
+        """Replace the owner's words early, if some cells have the job's value labels.
 
-        The caller turns these labels into codes between the two calls. Suppose that the owner's
-        word for the job's 0 is "1". A cell "female" would become 1, and `values` would then
-        mistake that for the owner's word, and make it 0.
+        Normally the caller first turns labels into codes, and `values` then replaces the owner's
+        words. That order would translate a cell twice: if the job labels 1 as "female", and the
+        owner's word for the job's 0 is "1", a cell "female" would become 1 and then 0.
         """
         words = self.own.values.get(self.name)
         if not words or by_labels(cells, self.column, all_words(words)) is None:
             return cells
         is_category = self.column.kind == "category"
         cells = in_jobs_words(cells, words) if is_category else self._in_jobs_words(cells)
-        # The words are applied now. An empty entry keeps them from being applied again.
+        # An empty entry keeps `values` from applying the words again.
         self.own = replace(self.own, values={self.name: {}})
         return cells
 
@@ -120,8 +119,8 @@ class Conversion:
         value.
         """
         self._check_brackets()
-        # Report spreadsheet errors such as #DIV/0!. `cells.texts` may also list texts that occur
-        # only in other chunks of a long file, so check that some row has the text.
+        # `cells.texts` may also list texts that occur only in other chunks of a long file, so check
+        # that some row has the error, such as #DIV/0!.
         listed = filter(rules.SHEET_ERROR.fullmatch, cells.texts)
         if errors := [text for text in listed if cells.rows_with([text]).any()]:
             places = self.table.places(cells.rows_with(errors))
@@ -135,18 +134,17 @@ class Conversion:
             return self._text(cells, empty)
         if self.own.values.get(self.name):
             cells = self._in_jobs_words(cells)
-        convert = {"date": self._dates, "yes/no": self._answers}.get(self.column.kind)
+        convert = {"date": self._dates, "yes/no": self._yes_or_no}.get(self.column.kind)
         return (convert or self._numbers)(cells, empty)
 
     def _note(self, text: str, *remedies: Remedy | str, page: str | None = None) -> None:
-        """Add a note about this column."""
         self.notes.append(Note(self.name, Message(text, *remedies, page=page)))
 
     def _refuse(self, message: Message, code: str, *, is_guess: bool = False) -> None:
-        """Add a problem with the reason `code`. This does not raise: the conversion goes on."""
+        """Add a problem. This does not raise: the conversion goes on."""
         self.problems.append(Problem(self.name, message, code, is_guess))
 
-    def _setting(
+    def _setting_remedy(
         self, lead: str, section: str, value: str, *, page: str, field: str = ""
     ) -> Remedy:
         """Build the remedy that sets this column to `value` under [data.`section`]. Both the
@@ -156,15 +154,13 @@ class Conversion:
         return OwnSetting(lead + setting, page=lead + page, field=field)
 
     def _confirm_values(self, lead: str) -> Remedy:
-        return self._setting(lead, "values", "{}", page="confirm your values as they are")
+        return self._setting_remedy(lead, "values", "{}", page="confirm your values as they are")
 
     def _declare_missing(self, lead: str, codes: str) -> Remedy:
-        return self._setting(lead, "missing", codes, page=AS_MISSING, field="missing")
+        return self._setting_remedy(lead, "missing", codes, page=AS_MISSING, field="missing")
 
-    def _own_words(self, lead: str, values: Iterable[str]) -> Remedy:
-        """Build the remedy that asks the owner for the table's words for these values of the
-        job.
-        """
+    def _ask_for_words(self, lead: str, values: Iterable[str]) -> Remedy:
+        """Build the remedy that asks for the owner's words for these values of the job."""
         words = {
             **dict.fromkeys([*values][:MAX_HINTED], "…"),
             **self.own.values.get(self.name, {}),
@@ -178,13 +174,12 @@ class Conversion:
 
     def _check_brackets(self) -> None:
         """Add a note if the heading equals the job's name only when their brackets are ignored. For
-        example, 'pressure (left)' may not mean the same as 'pressure (right)'.
+        example, 'pressure (left)' may not mean the same as 'pressure'.
         """
-        # The owner has chosen this column, or its heading is exactly the name.
         if self.name in self.own.names or self.here == self.name:
             return
-        # Collect what the brackets of both headings say. In a numeric column, a unit is no remark,
-        # because `_numbers` compares the units.
+        # A *remark* is the text in either heading's brackets. In a numeric column, a unit does not
+        # count, because `_numbers` compares the units.
         remarks = {remark_in(self.name), remark_in(self.here)} - {"", self.column.unit}
         if self.column.kind != "number":
             remarks |= {
@@ -192,11 +187,11 @@ class Conversion:
                 for heading in (self.name, self.here)
                 if (brackets := BRACKETS.search(heading))
             }
-        # Two entries mean that the headings differ in more than their spelling. With the
-        # underscore, the brackets are no longer at the end, and so their text is compared too.
+        # `rules.plain` ignores case, separators, and brackets at the end. An appended underscore
+        # makes it keep the brackets' text, so the results are equal only if that text agrees too.
         plain_headings = {rules.plain(f"{heading}_") for heading in (self.name, self.here)}
         if remarks and len(plain_headings) == 2:
-            confirm = self._setting(
+            confirm = self._setting_remedy(
                 "if it means the same, ", "names", toml_value(self.here), page="choose that column"
             )
             self._note(f"your {self.here!r} is taken for it", confirm)
@@ -204,10 +199,9 @@ class Conversion:
     def _in_jobs_words(self, cells: Cells) -> Cells:
         """Replace the owner's words by the job's values, and refuse a mapping that is ambiguous."""
         words = self.own.values[self.name]
-        own_words = {rules.folded(here) for here in all_words(words)}
+        own_words = {rules.folded(word) for word in all_words(words)}
         parse = rules.yes_or_no if self.column.kind == "yes/no" else rules.number
-        # The keys of `words` are the job's values. None in this set stands for a key that is not
-        # valid for the column's kind.
+        # The keys of `words` are the job's values. A key that does not fit the kind gives None.
         job_values = {parse(value) for value in words}
         if self.column.kind != "date" and None in job_values:
             wanted = "yes and no" if self.column.kind == "yes/no" else "the job's numbers"
@@ -219,12 +213,11 @@ class Conversion:
                 ),
                 reasons.UNCLEAR,
             )
-        # In a measurement, the owner may map a code to a number that also occurs in the table. So
-        # the check below is skipped.
+        # In a measurement, the owner may map a code to a number that also occurs in the table.
         if self.column.kind == "number" and len(cells.counts) >= suspicions.MEASURED:
             return in_jobs_words(cells, words)
-        # Refuse a number that the owner has not mapped, if it already means one of the mapped
-        # values. For example, with only {yes = "2"}, both 1 and 2 would mean yes.
+        # Elsewhere, two numbers must not mean the same. With only {yes = "2"}, for example, the
+        # unmapped 1 would mean yes too.
         for text in cells.counts:
             if (
                 rules.number(text) is not None
@@ -265,10 +258,9 @@ class Conversion:
         unlisted_words = self.further_values()
         if unlisted_words:
             cells = in_jobs_words(cells, unlisted_words)
-        # The owner's word for a listed value gets the index of that value.
         index_by_word |= {
-            folded(here): index_by_word[folded(value)]
-            for value, here in word_pairs(words)
+            folded(own_word): index_by_word[folded(value)]
+            for value, own_word in word_pairs(words)
             if value not in unlisted_words
         }
 
@@ -279,8 +271,6 @@ class Conversion:
                 return math.nan
             return len(column.values) + bucket(word, column.buckets) if column.buckets else -1.0
 
-        # Convert each distinct text once. Then report the texts that are neither missing nor
-        # listed.
         place_of = {text: place(text) for text in cells.as_texts.texts}
         counts = {
             text: rows for text, rows in cells.counts.items() if not math.isnan(place_of[text])
@@ -305,8 +295,6 @@ class Conversion:
         column = self.column
         unlisted_rows = sum(unlisted.values())
         filled_rows = sum(counts.values())
-        # The owner has answered already: by an empty entry in data.values, or by mapping words to
-        # all of the unlisted values.
         is_confirmed = self.name in self.own.values and not self.own.values[self.name]
         is_answered = is_confirmed or unlisted.keys() <= self.further_values().keys()
         # 1. A column with many buckets expects unlisted values. Add a note only if the job lists
@@ -325,9 +313,9 @@ class Conversion:
         )
         remedies = []
         if seems_other_coding:
-            remedies.append(self._own_words("if only the codes differ, ", column.values))
+            remedies.append(self._ask_for_words("if only the codes differ, ", column.values))
         elif absent:
-            remedies.append(self._own_words("if only the words differ, ", absent))
+            remedies.append(self._ask_for_words("if only the words differ, ", absent))
         # Without any value in common, the whole column may be coded in another way.
         are_all_unlisted = unlisted_rows == filled_rows and len(column.values) > 1
         # 3. Decide. A few unlisted rows are normal if the column has buckets, and the table has all
@@ -335,7 +323,7 @@ class Conversion:
         if column.buckets and not absent and _are_few(unlisted_rows, filled_rows):
             return
         # An input column only gets a note, unless it seems to be coded in another way and the owner
-        # has not answered.
+        # has not answered. In a predicted column, an unlisted value is a problem.
         if not column.predict and (is_answered or not (are_all_unlisted or seems_other_coding)):
             if is_answered:
                 remedies = []
@@ -345,7 +333,6 @@ class Conversion:
                 page=f"{subject} in the study, and kept apart from its values",
             )
             return
-        # Everything else is a problem, including an unlisted value in the predicted column.
         if not remedies:
             remedies.append(CORRECT_OR_ADD)
         elif column.predict and not seems_other_coding:
@@ -359,7 +346,6 @@ class Conversion:
         self._refuse(message, reasons.VALUES)
 
     def _note_few_listed(self, unlisted: list[str]) -> None:
-        """Note that hardly any row has one of the job's values."""
         few = f"few of yours ({named(unlisted, 3)}) are among"
         examples = named(self.column.values, 3)
         self._note(
@@ -368,7 +354,7 @@ class Conversion:
             page=f"{few} the study's values ({examples})",
         )
 
-    def _answers(self, cells: Cells, empty: Mask) -> Numbers:
+    def _yes_or_no(self, cells: Cells, empty: Mask) -> Numbers:
         """Convert a yes/no column: 1 for yes, −1 for no, and NaN for any other cell."""
         values = cells.converted(rules.yes_or_no)
         if (odd := numpy.isnan(values) & ~empty).any():
@@ -379,13 +365,13 @@ class Conversion:
             if own_numbers[:2] == [1, 2] and self.name not in self.own.values:
                 message = Message(
                     "has 1 and 2, and the job reads 1 as yes and 0 as no",
-                    self._own_words("", YES_OR_NO),
+                    self._ask_for_words("", YES_OR_NO),
                     page="has 1 and 2, and the study reads 1 as yes and 0 as no",
                 )
                 self._refuse(message, reasons.UNCLEAR)
                 values[:] = numpy.nan
             else:
-                remedy = self._own_words("", YES_OR_NO)
+                remedy = self._ask_for_words("", YES_OR_NO)
                 # The column has only numbers, so it may really be a count.
                 if own_numbers:
                     remedy = OwnSetting(
@@ -400,8 +386,7 @@ class Conversion:
     def _dates(self, cells: Cells, empty: Mask) -> Numbers:
         """Convert a date column to days since 2000."""
         values = cells.converted(rules.days)
-        # The cells that are plain numbers. A compact date such as 20240321 does not count as a
-        # number.
+        # A compact date such as 20240321 does not count as a number.
         numbers = cells.converted(
             lambda text: None if rules.COMPACT_DATE.fullmatch(text) else rules.number(text)
         )
@@ -417,7 +402,8 @@ class Conversion:
             likely_convention = (
                 suspicions.likely_count(number_sample, self.column) if len(number_sample) else ""
             )
-            # Use a strict limit: birthdays spread so widely that 60 years are only a few spreads.
+            # Allow only 2 spreads. Birthdays vary so much that an origin which is 60 years off
+            # moves them by only a few spreads.
             is_far = likely_convention != SPREADSHEET and suspicions.are_far(
                 median, self.column, 2.0
             )
@@ -448,7 +434,7 @@ class Conversion:
             else f"known: {', '.join(DATE_NUMBERS)}"
         )
         finding = f"has numbers such as {number_text(example)} for dates"
-        remedy = self._setting(
+        remedy = self._setting_remedy(
             "to say how they count, ",
             "date_numbers",
             toml_value(likely or "…"),
@@ -472,7 +458,7 @@ class Conversion:
             values = self._with_spaced_numbers(cells, values, empty, heading_unit)
             if (odd := numpy.isnan(values) & ~empty).any():
                 levels = [*map(number_text, column.levels)]
-                hint = self._own_words("", levels) if len(levels) > 1 else "correct these cells"
+                hint = self._ask_for_words("", levels) if len(levels) > 1 else "correct these cells"
                 self._report_odd_cells(cells, odd, empty, hint)
         # 2. Look for numbers such as 999 that may stand for a missing value, except those that the
         # owner has explained in data.values.
@@ -489,7 +475,7 @@ class Conversion:
             heading_unit
             and column.unit
             and self.here != self.name
-            and _differ(heading_unit, column.unit)
+            and _units_differ(heading_unit, column.unit)
         ):
             units = f"in {heading_unit} here, in {column.unit}"
             self._ask_for_factor(
@@ -499,7 +485,8 @@ class Conversion:
             ratio_text := suspicions.other_unit(known, column)
         ):
             self._refuse_far_numbers(known, ratio_text, code_question)
-        # If step 3 has found a problem, that comes first, and may include the question already.
+        # After a problem in step 3, do not ask about the codes: that problem must be solved first,
+        # and may include the question.
         if code_question and len(self.problems) == earlier_problem_count:
             self.notes.append(Note(self.name, code_question, asks_about_codes=True))
         return values if factor is None else values * factor
@@ -507,11 +494,11 @@ class Conversion:
     def _with_spaced_numbers(
         self, cells: Cells, values: Numbers, empty: Mask, unit: str
     ) -> Numbers:
-        """Handle numbers such as 1 234 if the job's version of the preparation does not read them.
+        """Return `values`, with numbers such as 1 234 filled in if that changes no existing model.
 
-        If there are only a few, or if the column has no scale, they stay missing values, because
-        existing models were trained that way. Otherwise they are read: such a table used to be
-        refused, so no model changes.
+        Versions of the preparation before SPACED leave such cells unread. If they are few, or if
+        the column has no scale, models were trained with them as missing values, so they stay
+        missing. A table with many of them used to be refused, so there they can be read.
         """
         if not any(map(has_spaced_number, cells.texts)):
             return values
@@ -533,16 +520,16 @@ class Conversion:
         counts = {number_text(code): int((values == code).sum()) for code in codes}
         return suspicions.code_question(self.name, counts, are_numbers=True)
 
-    def _refuse_far_numbers(self, known: Numbers, times: str, code_question: Message) -> None:
+    def _refuse_far_numbers(self, known: Numbers, ratio_text: str, code_question: Message) -> None:
         """Refuse numbers that are far from the job's, and name the likely cause.
 
-        `times` gives the ratio to the job's numbers, such as ' (81 times)', or is blank.
+        `ratio_text` gives the ratio to the job's numbers, such as ' (81 times)', or is blank.
         `code_question` asks about codes for missing values, or is empty.
         """
         median, typical = suspicions.middle(known, self.column)
         both = f"{number_text(float(f'{median:.3g}'))} here, {number_text(typical)}"
-        text = f"{both} in the job{times.rstrip()}:"
-        page = f"{both} in the study{times.rstrip()}:"
+        text = f"{both} in the job{ratio_text.rstrip()}:"
+        page = f"{both} in the study{ratio_text.rstrip()}:"
         # With a median of 0, the zeros may stand for missing values.
         if not code_question and median == 0:
             code_question = self._question_about_codes([0.0], known)
@@ -550,9 +537,6 @@ class Conversion:
         if has_one_level:
             text += " the job's author had no other number, and can write its typical and spread."
             page += " the founder had no other number."
-        # Name the first cause that applies: codes for missing values, a unit that changes within
-        # the table, a job that knows only one number, or another unit. Each message ends by asking
-        # for a conversion factor.
         if code_question:
             cause = suffixed(code_question, ".")
         elif end := suspicions.fitting_end(known, self.column):
@@ -569,7 +553,6 @@ class Conversion:
         self._ask_for_factor(cause.prefixed(f"{text} ", page=f"{page} "), lead="Else ")
 
     def _ask_for_factor(self, finding: Message, *, lead: str = "", is_guess: bool = True) -> None:
-        """Add the problem `finding`, with the remedy to set a factor in data.factors."""
         factor = "what yours are multiplied by, 1 for none"
         remedy = OwnSetting(
             f"{lead}write under [data.factors] {factor}: {toml_value(self.name)} = …",
@@ -579,36 +562,38 @@ class Conversion:
 
     def _has_other_coding(self, known: Numbers) -> bool:
         """Return whether the numbers seem to code the answers differently from the job, such as 1/2
-        for 0/1. If so, also add a problem.
+        for 0/1. If so, add a problem. On weaker evidence, add a note and return False.
         """
         if self.name in self.own.values or not len(known):
             return False
-        # Only small whole numbers can be the codes of answers on a form.
         if not suspicions.are_answers([known.min(), known.max()]):
             return False
-        own = numpy.unique(known).tolist()
+        own_numbers = numpy.unique(known).tolist()
         job_levels = sorted(self.column.levels)
         # A code for a missing value is not one of the answers.
         codes = suspicions.missing_codes(known)
-        own = [number for number in own if number not in codes or number in job_levels]
-        here = f"has {named([*map(number_text, own)], 10)} here"
+        own_numbers = [
+            number for number in own_numbers if number not in codes or number in job_levels
+        ]
+        own_text = f"has {named([*map(number_text, own_numbers)], 10)} here"
         levels = [*map(number_text, job_levels)]
         if job_levels:
-            text = f"{here}, {named(levels, 10)} in the job"
-            page = f"{here}, {named(levels, 10)} in the study"
+            text = f"{own_text}, {named(levels, 10)} in the job"
+            page = f"{own_text}, {named(levels, 10)} in the study"
         else:
             usual = rules.usual_numbers(as_rule(self.column))
-            text = f"{here}, unlike the job's {usual}"
-            page = f"{here}, unlike the study's {usual}"
-        match_codes = self._own_words("if only the codes differ, ", levels or ["the job's code"])
-        # Strong evidence is a problem. Weaker evidence, below, is only a note.
-        if suspicions.is_other_coding(own, job_levels):
+            text = f"{own_text}, unlike the job's {usual}"
+            page = f"{own_text}, unlike the study's {usual}"
+        match_codes = self._ask_for_words(
+            "if only the codes differ, ", levels or ["the job's code"]
+        )
+        if suspicions.is_other_coding(own_numbers, job_levels):
             confirm = self._confirm_values("if they mean what they say, ")
             message = Message(text, confirm, match_codes, page=page)
             self._refuse(message, reasons.UNCLEAR, is_guess=True)
             return True
         if len(known) >= suspicions.MIN_COMPARED_ROWS and suspicions.may_be_other_coding(
-            own, self.column
+            own_numbers, self.column
         ):
             self._note(text, match_codes, page=page)
         return False
@@ -617,18 +602,18 @@ class Conversion:
         """Report a factor that does not lead to the job's unit. A factor of 1 is the owner's
         confirmation that the numbers are right.
         """
-        if factor == 1 or not (times := suspicions.other_unit(known * factor, self.column)):
+        if factor == 1 or not (ratio_text := suspicions.other_unit(known * factor, self.column)):
             return
         far = f"multiplied by {factor:g}, the numbers are far from those"
-        text = f"{far} of the job{times.rstrip()}"
-        page = f"{far} of the study{times.rstrip()}"
+        text = f"{far} of the job{ratio_text.rstrip()}"
+        page = f"{far} of the study{ratio_text.rstrip()}"
         # If dividing by the factor would fit, the owner has probably given its inverse, and that is
         # refused. If neither fits, add only a note.
         if suspicions.other_unit(known / factor, self.column):
             self._note(text, Remedy("check data.factors", page="check the factor"), page=page)
         else:
             inverse = f"{1 / factor:.6g}"
-            divide = self._setting(
+            divide = self._setting_remedy(
                 "to divide them, ", "factors", inverse, page=f"enter the factor {inverse}"
             )
             self._refuse(Message(text, divide, page=page), reasons.UNIT, is_guess=True)
@@ -636,16 +621,13 @@ class Conversion:
     def _report_odd_cells(
         self, cells: Cells, odd: Mask, empty: Mask, otherwise: Remedy | str
     ) -> None:
-        """Report the `odd` cells, which are neither missing nor of the column's kind. `otherwise`
-        is the remedy for the case that these cells do not mean "unknown".
-        """
+        """Report the `odd` cells. `otherwise` is the remedy if they do not mean "unknown"."""
         texts = list(dict.fromkeys(cells.only(numpy.flatnonzero(odd)[:1000])))
         kind = {"yes/no": "neither yes nor no"}.get(self.column.kind, f"no {self.column.kind}")
         count = int(odd.sum())
         finding = f"{count} cell{'s are' if count > 1 else ' is'} {kind}: {named(texts)}"
         finding += f" ({self.table.places(odd)})"
-        # A few odd cells become missing values, with a note. So do any number of them in a column
-        # without a spread. Otherwise they are a problem.
+        # Without a spread, the model does not see the column, so even many odd cells do no harm.
         if _are_few(count, int((~empty).sum())) or not self.column.spread:
             message = Message(finding, "missing values for the model")
             self.notes.append(Note(self.name, message, names_lines=True))
@@ -673,7 +655,7 @@ def _number(text: str, *units: str) -> float | None:
     )
 
 
-def _differ(unit: str, other: str) -> bool:
+def _units_differ(unit: str, other: str) -> bool:
     return rules.folded(unit) != rules.folded(other)
 
 

@@ -1,9 +1,7 @@
 """Reads multi-label targets that a table writes as a list in one cell, such as `Effusion|Mass`.
 
 The job has a predicted yes/no column for each label. Its key `listed_in` names the column with the
-lists. An owner's table may have either that column, or one column for each label. An empty cell is
-a list without labels. But if the job has a label for that case, such as "No Finding", an empty cell
-is a missing value.
+lists. An owner's table may have either that column, or one column for each label.
 
 `labels_of` serves a draft, and `split_for_job` reads a table for an existing job.
 """
@@ -39,8 +37,7 @@ ROWS_A_LABEL = 3
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
     """Return the labels in the column `name`, together with `others`, the labels of other owners.
-    Return [] if the column does not have lists. A label that only one row has may be a remark about
-    a person, so it is left out.
+    Return [] if the column does not have lists.
     """
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
@@ -62,8 +59,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
         )
         account.add(Lost.RETYPED, clash, name=name)
         return []
-    # Leave out the labels that only one row has, unless other owners have them. If fewer than two
-    # labels would remain, the column is not treated as a list.
+    # A label that only one row has may be a remark about a person. Leave it out, unless other
+    # owners have it. If fewer than two labels would remain, the column is not treated as a list.
     rows = Counter(map(str.casefold, counts.elements()))
     if single := [label for label in names if rows[label.casefold()] == 1 and label not in others]:
         if len(names) - len(single) < 2:
@@ -107,20 +104,20 @@ def split_for_job(
         if here not in table.columns:
             continue
         labels = [label for label, column in columns.items() if column.listed_in == name]
-        # `words` maps each of the job's labels to the owner's word for it, by default the same.
-        # `others` are the labels in the table that the job does not know.
         words = {label: label for label in labels}
         words |= {
             label: word for label, word in word_pairs(own.values.get(name, {})) if label in words
         }
         known = {word.casefold() for word in words.values()}
         counts = _counts(table.columns[here])
-        others = [label for label in counts if label.casefold() not in known]
-        # Drafting a job leaves out labels that only one row has. So such labels are no problem, as
-        # long as some other labels are known.
-        are_remarks = len(others) < len(counts) and all(counts[label] == 1 for label in others)
+        unknown_labels = [label for label in counts if label.casefold() not in known]
+        # A draft leaves out labels that only one row has. So the job may lack such labels, as long
+        # as it knows some of the table's labels.
+        are_remarks = len(unknown_labels) < len(counts) and all(
+            counts[label] == 1 for label in unknown_labels
+        )
         # Any entry for this column in [data.values], even an empty one, accepts the other labels.
-        if others and not are_remarks and name not in own.values:
+        if unknown_labels and not are_remarks and name not in own.values:
             remedy = OwnSetting(
                 f"ask its author to add them, or write under [data.values]: {toml_value(name)} ="
                 f" {{}} to ignore them,"
@@ -129,12 +126,12 @@ def split_for_job(
                 " them",
             )
             message = Message(
-                f"{here} has labels that the job has not ({named(others)})",
+                f"{here} has labels that the job has not ({named(unknown_labels)})",
                 remedy,
-                page=f"{here} has labels that the study does not have ({named(others)})",
+                page=f"{here} has labels that the study does not have ({named(unknown_labels)})",
             )
             problems.append(Problem(labels[0], message, reasons.VALUES))
-        for label in others:
+        for label in unknown_labels:
             account.add(
                 Lost.UNREAD,
                 Message("a label that the job has not", page="a label that is not in the study"),
@@ -151,19 +148,19 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
     """
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
-    # `known` has the cell texts whose labels are known: lists, and words for an empty list. All
-    # other texts become missing values.
-    known = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
-    # An empty cell is missing too if no cell has a list, or if a label says "nothing found".
-    if known == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
-        known.discard("")
+    # Texts that are neither a list nor a word for an empty list become missing values.
+    stated = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
+    # An empty cell is normally a list without labels. It is a missing value if no cell has a list,
+    # or if the job has a label for an empty list, such as "No Finding".
+    if stated == {""} or any(NOTHING.fullmatch(label.casefold()) for label in words):
+        stated.discard("")
     elif count := cells.counts.get("", 0):
         why = "an empty cell counts as no label; write NA where the labels are not known"
         account.add(Lost.MERGED, why, name=name, count=count)
     table.columns = {other: column for other, column in table.columns.items() if other != name}
     for label, word in words.items():
         answers = dict.fromkeys(lists, "")
-        answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in known}
+        answers |= {text: "yes" if word.casefold() in lists[text] else "no" for text in stated}
         table.columns[label] = cells.with_texts(answers.__getitem__)
 
 

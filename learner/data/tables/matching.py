@@ -73,10 +73,8 @@ def fit(
     is_strict: bool = False,
     can_ask: bool = False,
 ) -> MatchedTable:
-    """Match the table with the job's columns. This takes the cells out of the table, to save
-    memory.
+    """Match the table with the job's columns. To save memory, this removes the table's cells.
 
-    The options:
     - `is_split`: the rows will be split for training. Only then do groups matter;
     - `is_strict`: a stop is a problem. Otherwise it is a note, because jobs of earlier releases
       train in spite of it;
@@ -107,11 +105,13 @@ def fit(
         fitted.note("", doubt.question())
     own = without_qualifier_answers(own, list(table.columns))
     losses.count_reading(fitted.account, table)
-    # `time` names the column with the time to an event, or is ''. That time may be computed from up
-    # to three columns, whose cells `times` keeps.
+    # A time to an event is computed from up to three columns. Keep their cells, because step 3 may
+    # remove them from the table. `time` is '' in a job without such a time.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
-    times = {name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings}
+    time_cells = {
+        name: table.columns[pairs[name]] for name in sources if pairs.get(name) in headings
+    }
     rows_without_time: dict[Message, Mask] = {}  # by reason
     # Step 3: read each column that the model uses, or report why it cannot be read. The time comes
     # last, because the event decides from which column each row's time is taken.
@@ -129,7 +129,7 @@ def fit(
         elif here in table.unclear:
             fitted.problems.append(Problem(name, table.unclear[here], reasons.UNCLEAR))
         elif name == time:
-            rows_without_time = read_time(fitted, table, times, pairs, own)
+            rows_without_time = read_time(fitted, table, time_cells, pairs, own)
         else:
             read_column(fitted, table, name, column, here, own)
     # Step 4: check the table as a whole, and complete the account.
@@ -139,7 +139,7 @@ def fit(
         fitted.problems.append(Problem(inputs[0], text, reasons.EMPTY))
     used = set(pairs.values())
     fitted.unused = [heading for heading in headings if heading not in used]
-    present = [name for name in columns if pairs.get(name) in headings and name not in times]
+    present = [name for name in columns if pairs.get(name) in headings and name not in time_cells]
     _complete_account(fitted, present, rows_without_time)
     if can_ask:
         fitted.problems += fitted.questions
@@ -154,7 +154,7 @@ def fit(
 def _note_unused_settings(
     fitted: MatchedTable, table: Table, wanted: Mapping[str, Column], own: OwnTable
 ) -> None:
-    """Note the owner's settings that have no effect, because they name the wrong columns."""
+    """Note the owner's settings that name the wrong columns, and so have no effect."""
     for message in unknown_columns(table.columns, own):
         fitted.note("", suffixed(message, " here"))
     # The owner may declare a column as never measured if it is an input, or an event column that a
@@ -210,8 +210,8 @@ def _with_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTabl
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
         fitted.note("", f"your matching is not used: there is no {named(headings)}")
-    # The columns that have changed since the matching was stored. Each is a problem, unless its
-    # heading now has the job's own unit. Its stored values and factors are dropped in both cases.
+    # A column that has changed since the matching was stored loses its stored words and factor.
+    # That is a problem, unless its heading now has the job's unit, so that it needs no factor.
     differences = outdated(table, own, table.codebook)
     for name, difference in differences.items():
         column = fitted.columns.get(name)
@@ -231,8 +231,7 @@ def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
     notes.
     """
     stops = [(stop.column, stop.for_other_owner) for stop in fitted.stops]
-    # `emptied` names the inputs whose values are all in dropped rows. That is a stop only if no
-    # other input has values.
+    # An emptied input is a stop only if no other input has values.
     has_input = any(
         not fitted.columns[name].predict
         and name not in fitted.emptied
@@ -252,10 +251,10 @@ def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
 
 
 def _complete_account(
-    fitted: MatchedTable, present: list[str], lacking: Mapping[Message, Mask]
+    fitted: MatchedTable, present: list[str], without_time: Mapping[Message, Mask]
 ) -> None:
     """Add whole columns and rows to the account. `present` names the job's columns that the table
-    has. `lacking` has the rows without a time to an event, by reason.
+    has. `without_time` has the rows without a time to an event, by reason.
     """
     for name in present:
         if fitted.columns[name].kind == "left out":
@@ -268,6 +267,6 @@ def _complete_account(
         fitted.account.add(
             Lost.COLUMNS, Message("not in the job", page="not in the study"), name=name
         )
-    fitted.stops += losses.count_rows(fitted.account, fitted.columns, fitted.values, lacking)
+    fitted.stops += losses.count_rows(fitted.account, fitted.columns, fitted.values, without_time)
     if not fitted.stops:
         fitted.emptied = losses.emptied_inputs(fitted.columns, fitted.values)

@@ -51,9 +51,7 @@ def line(arguments: argparse.Namespace) -> int:
 
 
 def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
-    """Load the model that `name` refers to, float32 [d], and return it with its run. Without a
-    peer, it is the mean of all peers' models; without a round, it is from the last stored round.
-    """
+    """Return the run and the model, float32 [d], that `name` refers to (see MODEL_HELP)."""
     match = MODEL.fullmatch(name)
     if match is None:
         raise LearnerError("job", f"{name!r} names no model; write {MODEL_HELP}")
@@ -63,13 +61,13 @@ def _model(results: Results, name: str) -> tuple[StoredRun, Tensor]:
     if round not in rounds:
         known = ", ".join(map(str, rounds))
         raise LearnerError("job", f"run {run.run} has no models of round {round}, but of {known}")
-    shot = results.snapshot(run, round)
+    snapshot = results.snapshot(run, round)
     if match["peer"] is None:
-        return run, shot.mixed.mean(0)
-    if int(match["peer"]) >= len(shot.local):
-        message = f"run {run.run} has the peers 0 to {len(shot.local) - 1}, not {match['peer']}"
+        return run, snapshot.mixed.mean(0)
+    if int(match["peer"]) >= len(snapshot.local):
+        message = f"run {run.run} has the peers 0 to {len(snapshot.local) - 1}, not {match['peer']}"
         raise LearnerError("job", message)
-    return run, shot.local[int(match["peer"])]
+    return run, snapshot.local[int(match["peer"])]
 
 
 def _draw(path: Path, title: str, by_name: dict[str, lines.Line]) -> None:

@@ -2,7 +2,8 @@
 
 There are three kinds of plane:
 - `random`: two random directions around the average model;
-- `models`: the plane through the average and the two peers' models that are furthest apart;
+- `models`: the plane through the average and the two peers' models that are furthest apart before
+  the last exchange;
 - `paths`: the plane that best shows how all models moved during training.
 
 Every evaluated point is stored, so an interrupted computation continues, and drawing again costs
@@ -68,7 +69,6 @@ def compute(
     with open_evaluator(stored) as evaluator:
         chosen = evaluator.samples(on, samples)
         plane, variance = _plane(snapshots, kind, evaluator)
-        # Buffers, such as BatchNorm's variances, are limited to the range that real models have.
         plane = replace(plane, buffer_range=_buffer_range(snapshots, evaluator.layout.trained))
         # The description with which `read` can rebuild the landscape without the models.
         about = {
@@ -111,11 +111,9 @@ def _explore(
     """
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
-        """Evaluate the models at these grid points in batches, and store each batch."""
         evaluated: dict[Point, Values] = {}
         for start in range(0, len(points), AT_ONCE):
             batch = points[start : start + AT_ONCE]
-            # Convert grid indices to coordinates in the plane, [points, 2].
             where = torch.tensor(
                 [[_at(plane, 0, i, size), _at(plane, 1, j, size)] for i, j in batch]
             )
@@ -166,12 +164,10 @@ def _at(plane: Plane, axis: int, number: int, size: int) -> float:
 
 
 def _plane(
-    shots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
+    snapshots: list[Snapshot], kind: str, evaluator: ModelLosses[Any]
 ) -> tuple[Plane, float | None]:
-    """Return the plane of this kind, and for "paths" also the fraction of the models' variance that
-    lies in it (otherwise None). Raises LearnerError (job).
-    """
-    last = shots[-1]
+    """Return the plane of this kind, and `Landscape.variance`. Raises LearnerError (job)."""
+    last = snapshots[-1]
     average = last.mixed.mean(0)
     if kind == "random":
         return random_plane(average, evaluator.layout, evaluator.job.seed), None
@@ -185,18 +181,22 @@ def _plane(
         ), None
     if kind == "paths":
         paths = {
-            f"peer {peer}": torch.stack([shot.local[peer] for shot in shots])
+            f"peer {peer}": torch.stack([snapshot.local[peer] for snapshot in snapshots])
             for peer in range(len(last.local))
         }
-        start = shots[0].start.mean(0)
-        paths[AVERAGE] = torch.stack([start, *(shot.mixed.mean(0) for shot in shots)])
+        start = snapshots[0].start.mean(0)
+        paths[AVERAGE] = torch.stack([start, *(snapshot.mixed.mean(0) for snapshot in snapshots)])
         return principal_plane(paths)
     raise LearnerError("job", f"{kind!r} is no landscape; known: random, models, paths")
 
 
-def _buffer_range(shots: list[Snapshot], trained: int) -> Tensor:
+def _buffer_range(snapshots: list[Snapshot], trained: int) -> Tensor:
     """The least and the largest value of each buffer in all models, float32 [2, d − trained]."""
-    stages = [stage for shot in shots for stage in (shot.start, shot.local, shot.mixed)]
+    stages = [
+        stage
+        for snapshot in snapshots
+        for stage in (snapshot.start, snapshot.local, snapshot.mixed)
+    ]
     buffers = torch.cat([models[:, trained:] for models in stages])
     return torch.stack([buffers.amin(0), buffers.amax(0)])
 

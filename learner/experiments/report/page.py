@@ -75,8 +75,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     elements = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
         elements.append(_curves(done))
-    # `by_round` has each measured run with its measures by round, and `last` has only its last
-    # measured round. A round's measures map each name to its values, usually one for each peer.
+    # Each measured run with the measures of all its rounds, and with those of its last round.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
     elements += _split(runs[0])
@@ -90,7 +89,6 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
             elements.append(
                 _landscape(label, drawing.read(results, surface_id, surface_name, about))
             )
-    # `run.code` names the software versions that computed the run.
     code = ", ".join(dict.fromkeys(run.code for run in runs))
     return [*elements, Div(text=_repeat(code, *results.description(name)), width=WIDTH)]
 
@@ -112,7 +110,7 @@ def _heading(text: str, level: int) -> Any:
     return Div(text=f"<h{level}>{html.escape(text)}</h{level}>", width=WIDTH)
 
 
-def _rows(rows: Sequence[Sequence[str]]) -> str:
+def _html_table(rows: Sequence[Sequence[str]]) -> str:
     """A table; the first row is its head."""
     head, *others = rows
     cells = "".join(f"<th>{html.escape(cell)}</th>" for cell in head)
@@ -140,11 +138,11 @@ def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
         head.append("warning")
         for line, row in zip(lines, rows, strict=True):
             row.append(line.warning)
-    return _rows([head, *rows])
+    return _html_table([head, *rows])
 
 
 def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
-    """Accuracy over the rounds: the mean over peers, with a band over the seeds."""
+    """Chart the mean accuracy over the rounds, with a band from the worst seed to the best."""
     from bokeh.plotting import figure
 
     chart = figure(width=WIDTH, height=HEIGHT, title="Accuracy on held-out data, %",
@@ -162,7 +160,6 @@ def _curves(done: list[tuple[Spec, Outcome]]) -> Any:
                     by_round.setdefault(figures.round, []).append(mean)
         rounds = sorted(by_round)
         colour = COLOURS[index % len(COLOURS)]
-        # The band reaches from the worst seed to the best, and the line is the mean of the seeds.
         low, high = ([end(by_round[n]) for n in rounds] for end in (min, max))
         chart.varea(rounds, low, high, color=colour, alpha=0.15, legend_label=label)
         means = [statistics.fmean(by_round[n]) for n in rounds]
@@ -210,13 +207,16 @@ def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[
     rows = [["", "before the exchange, nats", "after it"]]
     for label, of_runs in groups.items():
         means = [
-            _mean([value for measures in of_runs for value in measures.get(name, [])])
+            _mean_text([value for measures in of_runs for value in measures.get(name, [])])
             for name in ("barrier", "barrier_mixed")
         ]
         rows.append([label, *means])
     if len(rows) == 1:
         return []
-    return [_heading("Loss barriers between the models of two peers", 2), Div(text=_rows(rows))]
+    return [
+        _heading("Loss barriers between the models of two peers", 2),
+        Div(text=_html_table(rows)),
+    ]
 
 
 def _over_rounds(
@@ -245,12 +245,12 @@ def _over_rounds(
                 for round in rounds
             ]
             if any(values):
-                rows.append([label, name, *map(_mean, values)])
+                rows.append([label, name, *map(_mean_text, values)])
     heading = "Measures over the rounds: means over clients and seeds"
-    return [_heading(heading, 2), Div(text=_rows(rows))]
+    return [_heading(heading, 2), Div(text=_html_table(rows))]
 
 
-def _mean(values: list[float]) -> str:
+def _mean_text(values: list[float]) -> str:
     return number(statistics.fmean(values)) if values else "–"
 
 
@@ -263,17 +263,16 @@ def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
         for name in PREDICTORS:
             association = associate(measured, name, target)
             if association is not None:
-                rows.append(_association(association))
+                rows.append(_association_row(association))
     if len(rows) == 1:
         return []
     return [
         _heading("What predicts a client's accuracy and contribution?", 2),
-        Div(text=_rows(rows)),
+        Div(text=_html_table(rows)),
     ]
 
 
-def _association(association: Association) -> list[str]:
-    """Return the table's row for the correlation of one measure with one target."""
+def _association_row(association: Association) -> list[str]:
     interval = f"{association.low:+.2f} to {association.high:+.2f}"
     return [
         association.measure,
@@ -301,7 +300,6 @@ def _landscape(label: str, landscape: drawing.Landscape) -> Any:
     )  # fmt: skip
     bar = surface.construct_color_bar(title="log10 of the loss in nats")
     chart.add_layout(bar, "left")
-    # Draw each named model's path in the plane, with a dot at its end.
     for index, (name, points) in enumerate(landscape.positions.items()):
         colour = "black" if name == drawing.AVERAGE else COLOURS[index % len(COLOURS)]
         a, b = map(list, zip(*points, strict=True))

@@ -48,9 +48,9 @@ class Keys:
         self._data: dict[str, str] = {}
 
     def of(self, spec: Spec, written: Written | None = None) -> str:
-        """Return the key, 16 hex digits, from the data of `spec` and the `written` settings. By
-        default, the settings are written as in this release. Raises LearnerError if the data cannot
-        be read.
+        """Return the key of `spec`, 16 hex digits. To check a stored run's key, pass the settings
+        that were `written` with it; they replace those of `spec`. Raises LearnerError if the data
+        cannot be read.
         """
         job = json.loads(spec.job.to_json())
         tables = asdict(spec.conditions), asdict(spec.federation), asdict(spec.liars)
@@ -69,14 +69,14 @@ class Keys:
             digest = hashlib.blake2b(digest_size=16)
             for x, y in ((loaded.x_train, loaded.y_train), (loaded.x_test, loaded.y_test)):
                 digest.update(repr(tuple(x.shape)).encode())
-                digest.update(_some(x).contiguous().numpy().tobytes())
+                digest.update(_hashed_samples(x).contiguous().numpy().tobytes())
                 digest.update(y.contiguous().numpy().tobytes())
             self._data[settings] = digest.hexdigest()
         return self._data[settings]
 
 
-def _some(x: Inputs) -> Tensor:
-    """All samples in memory, and some of those on disk."""
+def _hashed_samples(x: Inputs) -> Tensor:
+    """Return the samples to hash: all if they are in memory, and else READ_SAMPLES of them."""
     if isinstance(x, Tensor):
         return x
     count = x.shape[0]
