@@ -7,9 +7,8 @@ A check returns a list of `Problem(source, key, what is wrong, hint)`. Its argum
 the job in these messages.
 
 A *code reference* such as `package.module:name` points to a user's own code, which is also called
-code *from outside*. An algorithm's *traits* are its properties (`algorithms`). `fields` has the
-fields of its message, and `forms` the forms. A key is *open* if the file of a script's job leaves
-it out, for gossipd or the script to choose.
+code *from outside*. An algorithm's *traits* are its properties (`algorithms`). A key is *open* if
+the file of a script's job leaves it out, for gossipd or the script to choose.
 """
 
 from typing import Any

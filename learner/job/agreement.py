@@ -1,10 +1,10 @@
 """Which members keep the joint model when their digests differ, and how the others get it back.
 
-Theory of operation. The largest group of members with one digest are the holders. They go on with
-compressed messages. Any other member *sits out*: it trains, and exchanges nothing. Once the states
-of all holders name it as a partner, it is an entrant. It fetches the joint state from one holder,
-and sends changes of that. The holders wait for its message, so their state stays the same however
-long the download takes.
+Theory of operation. Before an exchange, each member sends its `MemberState`, with the digest of its
+joint model. The largest group with one digest are the holders. They go on with compressed messages.
+Any other member *sits out*: it trains, and exchanges nothing. Once all holders name it as a
+partner, it is an entrant. It fetches the joint model from one holder, and sends changes of that.
+The holders wait for its message, so their model stays the same however long the download takes.
 
     holds --differs--> sits out --named by all holders--> enters --same digest--> holds
                            ^--------- differs again: refused for a while ----'
@@ -12,9 +12,9 @@ long the download takes.
 Rules kept here:
 - all members find the same holders and entrants, from states that were sent before the exchange;
 - a tie has no holders, and blames no member. Whole messages then make a new joint model;
-- each further entry of a member that has not been away is put off for longer, so a faulty member
-  cannot make the others wait often;
-- an entrant brings what it has learnt during a split, but does not undo what it has missed.
+- a member that has to enter again and again, without having been away, is refused for longer each
+  time. So a faulty member cannot make the others wait often;
+- after a network split, an entrant adds what it has learnt meanwhile (`History.own_share`).
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Agreement:
 
     @property
     def members(self) -> frozenset[str]:
-        """All that take part."""
+        """The members that exchange messages this time."""
         return self.holders | self.entrants
 
 
@@ -50,7 +50,8 @@ def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None
     """Find the agreement in the states of one exchange; None if there are no holders."""
     if agreement := _agreement_of(states):
         return agreement
-    # Two halves that have just met go on apart once more: some members may have decided already.
+    # Two equal halves of a split network tie when they meet. Some members may have decided before
+    # they saw the other half. So each half stays apart until they name each other as partners.
     own = states[me]
     known = {
         member: state
@@ -70,8 +71,9 @@ def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
         member for member in states if states[member].reference_digest == largest[0]
     )
     differing = frozenset(states) - holders
-    # Against a faulty holder, a refusal needs a majority, and a list of partners without any holder
-    # is ignored. An invitation needs all lists: a holder that lacks an entrant's message differs.
+    # One faulty holder must not keep a member out. So a refusal needs a majority of the holders,
+    # and a list of partners that names no holder is ignored. All other lists must name an entrant:
+    # a holder that does not mix its message would get another digest.
     refusals = Counter(member for holder in holders for member in states[holder].refused)
     refused = frozenset(member for member in differing if 2 * refusals[member] > len(holders))
     lists = [states[holder].partners for holder in holders if states[holder].partners & holders]
@@ -88,20 +90,15 @@ def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
 
 @dataclass(slots=True)
 class _Entries:
-    """A member's recent entries."""
-
-    count: int = 0
+    count: int = 0  # the member's recent entries
     refused_for: int = 0  # further exchanges
     held_for: int = 0  # successive exchanges as a holder
 
 
 @dataclass(frozen=True, slots=True)
 class _Moment:
-    """This peer's round, and how many rounds it has really trained. They differ after a jump or a
-    repeat."""
-
     round: int
-    trained: int
+    trained: int  # the rounds that this peer has really trained; it may skip or repeat some
 
 
 class History:
@@ -113,11 +110,12 @@ class History:
         self.on_model_replaced(round)
 
     def on_model_replaced(self, round: int) -> None:
-        """The new model has no training of this peer that the others lack."""
+        """Forget this peer's own training, because the new model does not contain it."""
         self._start = _Moment(round, 0)
         self._trained = 0
         self._mixed_at: dict[str, _Moment] = {}
-        # The members that were in reach in every turn since `_mixed_at`; None before any turn.
+        # The members that have stayed in reach since they last mixed with this peer; None before
+        # any turn.
         self._in_reach: set[str] | None = None
 
     def on_restarted(self, member: str) -> None:
@@ -166,7 +164,8 @@ class History:
         this peer has trained: 1 for a half of the network, and nearly 0 for a machine that has
         slept.
         """
-        # Members of this peer's own half may have entered before it.
+        # There was a split if most holders have been out of reach. The others may be members of
+        # this peer's own half that have entered before it.
         other_half = set() if self._in_reach is None else set(holders) - self._in_reach
         if 2 * len(other_half) <= len(holders):
             return 0.0

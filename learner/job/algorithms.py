@@ -60,8 +60,8 @@ TRAITS = {
     "scaffold": Traits(asynchronous=False, robust=False, over_rounds=True),
 }
 ALGORITHMS = tuple(TRAITS)
-# Traits that an algorithm got after it was released. A user's class may copy that algorithm's row
-# of TRAITS, while a job that was written for the class earlier does not state them.
+# Traits that an algorithm got after it was released. A user's class may inherit them, although an
+# older job for that class does not state them. `learner.algorithms` accepts that difference.
 GAINED = dict.fromkeys(
     ("consensus", "dgd", "dgd-classic", "gossip-learning", "gossip-nesterov"), ("over_rounds",)
 )

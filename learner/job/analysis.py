@@ -55,7 +55,7 @@ class Analysis:
 
     @property
     def predicted(self) -> list[str]:
-        """The predicted columns."""
+        """The predicted columns, sorted by name."""
         return sorted(name for name, column in self.columns.items() if column.predict)
 
     @property
@@ -95,7 +95,7 @@ class Analysis:
 
     @property
     def inputs(self) -> list[str]:
-        """The input columns of which there can be statistics."""
+        """The input columns whose kind is in KINDS."""
         return sorted(
             n for n, column in self.columns.items() if column.kind in KINDS and not column.predict
         )
@@ -114,9 +114,7 @@ class Analysis:
 
     @property
     def follow_up(self) -> str:
-        """The column with each row's exposure (Poisson) or time of entry (Cox), or ''. A job has
-        only one.
-        """
+        """The column with each row's exposure (Poisson) or time of entry (Cox), or ''."""
         return self.settings.exposure or self.settings.entry
 
     @property
@@ -126,9 +124,7 @@ class Analysis:
 
     @property
     def comparable(self) -> list[str]:
-        """The input columns whose values can be treatment arms: those in `dividing`, and all other
-        categories.
-        """
+        """The input columns whose values can be treatment arms."""
         dividing = self.dividing
         return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
 
@@ -195,11 +191,9 @@ def why_too_many_terms(job: Job) -> Message:
 
 
 def _job_mistakes(job: Job) -> Iterator[Mistake]:
-    """Yield the mistakes that can be found without the descriptions of the columns."""
     settings = job.statistics
     evaluates = job.study.evaluation != "none"
-    # Two features need totals: the evaluation of the model over all sites, and statistics, either
-    # built in or computed by a script.
+    # Both features need totals.
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
     for key in filter(asked.get, asked):
         if job.privacy.active:
@@ -230,9 +224,7 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
 
 
 def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iterator[Mistake]:
-    """Check that a job with an exposure or entry column asks only for the `regression` that can use
-    it.
-    """
+    """Check that a job with the setting `key` asks for nothing but this `regression`."""
     if settings.regression != regression:
         yield key, f"is for {regression} regression", f'set statistics.regression = "{regression}"'
     if not settings.only:
@@ -242,9 +234,6 @@ def _follow_up_mistakes(settings: Statistics, key: str, regression: str) -> Iter
 
 
 def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
-    """Yield the mistakes in the settings of [statistics] that name columns. The keys lack the
-    prefix "statistics.".
-    """
     settings = analysis.settings
     if (name := settings.outcome) and name not in analysis.predicted:
         yield "outcome", f"{name!r:.80} is not predicted", suggestion(name, analysis.predicted)
@@ -263,8 +252,6 @@ def _column_mistakes(analysis: Analysis) -> Iterator[Mistake]:
             yield key, f"{name!r:.80} is no numeric input", suggestion(name, numbers)
         elif name and name == settings.compare:
             yield key, f"{name!r:.80} is compared", "name another column"
-    # `references` maps a category to its reference value, with which the regression compares the
-    # other values.
     for name, value in settings.references.items():
         values = analysis.listed_values(name) if name in analysis.columns else ()
         if not values:

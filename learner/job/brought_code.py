@@ -42,7 +42,7 @@ def code_hash(text: str) -> str:
 
 def sandbox_hint(error: BaseException) -> str:
     """Return a hint about the sandbox if a file or the network has caused this error, else ''.
-    Libraries report what the sandbox denies as all kinds of OSError, or wrap it."""
+    What the sandbox denies raises an OSError, which a library may wrap in another exception."""
     from learner.sandbox.confinement import HAS_SANDBOX  # imported here: gossipctl starts faster
 
     if not HAS_SANDBOX:
@@ -56,9 +56,7 @@ def sandbox_hint(error: BaseException) -> str:
 
 
 def with_code(table: dict[str, Any], read: Callable[[str], str]) -> dict[str, Any]:
-    """If a job's table names a code file, return the table with the file's text added. `read`
-    returns the text for a file name.
-    """
+    """If a job's table names a code file, return it with `read(file name)` as `model.code`."""
     model = table.get("model")
     if not isinstance(model, dict) or "code" in model or not is_brought(str(model.get("name"))):
         return table

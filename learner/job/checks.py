@@ -39,7 +39,6 @@ def check_data(job: Job, source: str) -> list[Problem]:
         message = f'needs classes, which data.target = "{job.data.target}" has not'
         hint = f"take one of {', '.join(WITHOUT_CLASSES)}"
         return [Problem(source, "partition.kind", message, hint)]
-    # A task without `has_own_losses` has no loss for a single record, like the Cox loss.
     is_single = job.training.batch_size == 1 and not job.trains_script
     if task is not None and not task.has_own_losses and is_single:
         message = f"{task.loss_name} compares the records of a batch, so one is too few"
@@ -48,7 +47,7 @@ def check_data(job: Job, source: str) -> list[Problem]:
 
 
 def _classes(job: Job) -> tuple[str, ...]:
-    """The names of the classes as far as the job has them."""
+    """The names of the classes; () if they are known only from the data."""
     try:
         predicted = [column for column in columns.read(job.data.columns).values() if column.predict]
     except SchemaError:  # reported by `check_columns`
@@ -64,9 +63,7 @@ def check_figures(job: Job, source: str) -> list[Problem]:
         return []
     problems = []
     classes = _classes(job) if task.has_classes else ()
-    # `data.event` is only for classification. A survival task (`has_events`) names its event in the
-    # columns.
-    if job.data.event and task.has_events:
+    if job.data.event and task.has_events:  # a survival task
         hint = 'in data.columns, give the column of the event events = ["…"]'
         problems.append(Problem(source, "data.event", "is for two classes", hint))
     elif job.data.event and not task.has_classes:
@@ -92,7 +89,7 @@ def check_figures(job: Job, source: str) -> list[Problem]:
 
 
 def class_numbers(text: str) -> tuple[int, ...]:
-    """The class numbers of "0,1,2". Raises ValueError saying what is right."""
+    """Parse a text such as "0,1,2". Raises ValueError with a message for the user."""
     words = [word.strip() for word in text.split(",")]
     if not all(word.isascii() and word.isdecimal() for word in words):
         raise ValueError(f'{text!r} must be class numbers with commas, as in "0,1,2"')
@@ -111,7 +108,6 @@ def check_partition(partition: Partition, source: str) -> list[Problem]:
     if partition.kind == "none":
         return []
     problems = []
-    # Each of these keys belongs to one kind of partition.
     for key, kind in (
         ("classes", "classes"), ("drop_rest", "classes"), ("ratios", "ratios"),
         ("fractions", "ratios"), ("overlap", "ratios"),
@@ -132,7 +128,6 @@ def check_partition(partition: Partition, source: str) -> list[Problem]:
 
 
 def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem]:
-    """Check that the list `key` has one item for each part."""
     listed = len(getattr(partition, key))
     if listed == partition.parts:
         return []
@@ -142,9 +137,8 @@ def _check_per_part(partition: Partition, key: str, source: str) -> list[Problem
 
 
 def _check_ratios(partition: Partition, source: str) -> list[Problem]:
-    """Check a partition of the kind "ratios". `ratios` has one row for each part, with the relative
-    frequency of each class. `fractions` has each part's fraction of all records.
-    """
+    """For each part, `ratios` has the relative frequency of each class, and `fractions` the part's
+    fraction of all records."""
     problems = _check_per_part(partition, "ratios", source)
     width = len(partition.ratios[0]) if partition.ratios else 0
     for index, row in enumerate(partition.ratios):

@@ -8,9 +8,6 @@ For example:
 `gossipd init --data FILE --predict COLUMN` drafts this section. `gossipd.inputs.columns` turns a
 column into inputs of the model. There, UNSEEN has the kinds of columns that the model does not
 read, and SCALED those that are standardized: numbers and dates.
-
-`Column` describes one column for all owners. `OwnTable` has one owner's private settings, which
-translate that owner's table to these columns.
 """
 
 from __future__ import annotations
@@ -167,7 +164,8 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class OwnTable:
-    """An owner's settings for reading the own table, and for matching it to the job's columns."""
+    """One owner's private settings for reading its table, and for matching it to the job's
+    columns."""
 
     decimal: str = ""  # the decimal mark, if the file does not show it
     dates: str = ""  # how dates are written, if the file does not show it
@@ -178,7 +176,7 @@ class OwnTable:
     factors: Mapping[str, float] = field(default_factory=dict)  # convert numbers to the job's unit
     # Codes for missing values.
     missing: Mapping[str, Sequence[str | float]] = field(default_factory=dict)
-    date_numbers: Mapping[str, str] = field(default_factory=dict)  # how numbers count dates
+    date_numbers: Mapping[str, str] = field(default_factory=dict)  # a DATE_NUMBERS key by column
     unmeasured: Sequence[str] = ()  # the job's columns that the owner never measured
     file: str = "gossipd.toml"  # where the owner writes these
     # The matching that the owner's setting `data.matchings` has for this job; {} if there is none.
@@ -186,9 +184,7 @@ class OwnTable:
     codebook: str = ""  # the path of REDCap's data dictionary
 
     def has_matching_for(self, headings: Collection[str]) -> bool:
-        """Return whether `matching` is meant for a table with these headings. It is if the table
-        has at least one heading that the matching names, or if the matching names no heading.
-        """
+        """Whether `matching` seems to be meant for a table with these headings."""
         names = self.matching.get("names", {}).values()
         return not names or any(name in headings for name in names)
 
@@ -200,14 +196,12 @@ class OwnTable:
         return {folder: name for name, folder in word_pairs(folders) if name in classes}
 
     def for_table(self, headings: Collection[str]) -> OwnTable:
-        """Return the settings for a table with these headings: the owner's general settings, merged
-        with the job's `matching`. A matching that is meant for another table is ignored.
-        """
+        """Return the settings for a table with these headings. If `matching` is meant for that
+        table, its entries override those of the other fields."""
         matching = self.matching if self.has_matching_for(headings) else {}
-        # COLUMN_KEYS names the settings that a matching has too, such as `names` and `values`.
         general = {part: getattr(self, part) for part in (*COLUMN_KEYS, "date_numbers")}
         settings: dict[str, Any] = merged(general, matching, parts=general)
-        # For missing values, the matching's codes are added to the general codes.
+        # Codes for missing values are added up instead.
         settings["missing"] = dict(self.missing)
         for name, codes in matching.get("missing", {}).items():
             settings["missing"][name] = [*self.missing.get(name, ()), *codes]
@@ -250,8 +244,7 @@ def _is_word_or_list(words: object) -> bool:
 
 
 def _is_cell(value: object) -> bool:
-    """Whether a value can be in a table's cell: a text or a number, but not a bool."""
-    return type(value) in (str, int, float)
+    return type(value) in (str, int, float)  # `isinstance` would accept a bool
 
 
 def read(entries: Mapping[str, Any], source: str = "the job") -> dict[str, Column]:
@@ -322,7 +315,6 @@ def _codebook_mistake(column: Column) -> str:
         return 'labels must be texts, as in {1 = "male"}'
     if not all(map(str.isprintable, (column.description, *column.labels, *column.labels.values()))):
         return "description and labels must be printable: no line breaks or control characters"
-    # Each key of `labels` must be a value that the column can have.
     known = set(column.classes)
     for value in column.labels if column.kind not in UNSEEN else ():
         if not (NUMBER.fullmatch(value) if column.kind == "number" else value in known):
@@ -337,8 +329,7 @@ def _input_mistake(column: Column) -> str:
             return f"a predicted column has no {key}: leave it out"
         if getattr(column, key) and column.kind not in kinds:
             return f"only a column of kind {' or '.join(kinds)} has {key}: leave it out"
-    # The values are divided by the spread, so it must not be tiny. The exception is exactly 0 for a
-    # number or date that is an input, which means that the spread is not known yet.
+    # The values are divided by a known spread, so it must not be tiny.
     is_spread_unknown = column.spread == 0 and not column.predict and column.kind in SCALED
     if column.spread < 1e-300 and not is_spread_unknown:
         return "spread must be above 0"
@@ -397,7 +388,7 @@ def tasks_for(columns: Mapping[str, Column]) -> list[Task]:
 
 
 def target_given_by(entries: Any) -> dict[str, str]:
-    """Return the setting `data.target` that follows from the columns; {} if they are wrong."""
+    """Return {"target": the default task for these columns}; {} if they are wrong."""
     try:
         return {"target": tasks_for(read(entries))[0].name}
     except (SchemaError, ValueError, AttributeError):
@@ -407,7 +398,6 @@ def target_given_by(entries: Any) -> dict[str, str]:
 def check_columns(data: Any, source: str) -> list[Problem]:
     """Every mistake in the columns of a job's section `data`."""
     # Large column descriptions travel separately from the job, and `attached` is then their hash.
-    # `data.groups` is a pattern that finds a person's id in the path of a picture.
     if data.attached and not re.fullmatch("[0-9a-f]{64}", data.attached):
         return [Problem(source, "data.attached", "must be a SHA-256 hash; leave it out")]
     if wrong := name_patterns.wrong_with(data.groups):
@@ -429,8 +419,7 @@ def check_columns(data: Any, source: str) -> list[Problem]:
     if data.target not in targets:
         hint = f'leave it out, or write "{targets[0]}"'
         problems.append(Problem(source, "data.target", "does not fit data.columns", hint))
-    # The remaining checks compare columns with each other. A survival task predicts two columns:
-    # one has `events`, and the other is the time. Only the time may refer to further columns.
+    # A survival task predicts two columns: one has `events`, and the other is the time.
     has_events = any(column.events for column in columns.values())
     for name, column in columns.items():
         is_time = has_events and column.predict and not column.events

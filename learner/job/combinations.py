@@ -1,7 +1,6 @@
 """Checks which settings of a job can be combined. Each conflict has a reason and a remedy.
 
-docs/reference/combinations.md is generated from these checks. `weakness` warns of combinations that
-are allowed but work badly. `added_in_13` and `refused_in_17` name those that older peers refuse.
+docs/reference/combinations.md is generated from these checks.
 """
 
 from __future__ import annotations
@@ -53,16 +52,12 @@ ONE_WAY = ("exponential", "one-peer-exponential")  # topologies with directed ed
 
 
 def check_weighting(job: Job, source: str) -> list[Problem]:
-    """Report the settings that conflict with `algorithm.weighting`.
-
-    The weighting says how much a peer counts in an average: each peer the same ("equal"), by its
-    number of records ("samples"), or by the loss of its model ("quality").
-    """
+    """Report the settings that conflict with weighting peers by their loss ("quality"), or by their
+    numbers of records ("samples")."""
     algorithm = job.algorithm
     gossip = job.gossip
     robust = job.robust
     equal = 'set algorithm.weighting = "equal"'
-    # Each conflict is (the key of the setting, the reason, the remedy).
     conflicts = []
     if algorithm.weighting == "quality":
         if algorithm.name != "dpsgd":
@@ -70,14 +65,11 @@ def check_weighting(job: Job, source: str) -> list[Problem]:
         if robust.active:
             conflicts.append(("robust.rule", "does not go with weighting by quality", equal))
     elif algorithm.weighting == "samples" and job.traits.pushes:
-        # The algorithm uses push-sum. Of such algorithms, only the built-in sgp takes this
-        # weighting, by putting the numbers of records into its masses.
+        # Of the push-sum algorithms, only sgp puts the numbers of records into its masses.
         if algorithm.name != "sgp":
             reason = "an algorithm that pushes weighs the records itself"
             conflicts.append(("algorithm.weighting", reason, equal))
     elif weighs_records(job):
-        # Here the mixing weights follow the peers' numbers of records. So nothing else may decide
-        # these weights, and every edge must go both ways.
         if algorithm.name == "gossip-learning":
             conflicts.append(("algorithm.weighting", "gossip-learning weighs models by age", equal))
         if gossip.topology in ONE_WAY or any("->" in edge for edge in gossip.edges):
@@ -100,15 +92,14 @@ def check_wire(job: Job, source: str) -> list[Problem]:
     # fp32 is exact. For "auto", `learner.job.wires` later chooses an encoding without conflicts.
     if wire in ("fp32", "auto"):
         return []
-    # An algorithm from outside is exempt from some checks below if it tolerates inexact models.
+    # The message of an algorithm from outside is unknown. It may be compressed if its traits say
+    # that it tolerates inexact models.
     is_tolerant = is_code_reference(algorithm.name) and job.only_averages
-    # `pairs` marks an algorithm in which two peers average with each other, as in AD-PSGD.
-    if job.traits.pairs and not is_tolerant:
+    if job.traits.pairs and not is_tolerant:  # as in AD-PSGD
         reason = f"{algorithm.name} needs exact messages: {ASYNC_DPSGD}"
         conflicts.append((reason, 'set gossip.wire = "fp32"'))
-    # With the encodings topk and sparse, each neighbour keeps a copy of this peer's model, and only
-    # the largest changes of that copy are sent. The message must then be a single model, and it
-    # must arrive in every round.
+    # topk and sparse send only the largest changes of the public copy. The message must then be a
+    # single model, and it must arrive in every round.
     if job.gossip.sends_changes and not conflicts:
         is_own_topk = is_tolerant and wire == "topk"
         sends_one_model = is_one_model(job.message_fields) or is_own_topk
@@ -189,17 +180,13 @@ def check_delay(job: Job, source: str) -> list[Problem]:
     conflicts = []
     if not training.delay:
         return []
-    # `delay` is the number of steps that are taken while the messages travel, so a round must have
-    # more steps than that. This cannot be checked here if a round's length is given in passes over
-    # the data.
+    # If a round's length is given in passes over the data, its number of steps is not known yet.
     has_other_length = not job.trains_script and (training.local_epochs or training.passes)
     if training.delay >= training.local_steps and not has_other_length:
         most = training.local_steps - 1
         conflicts.append(("must be less than training.local_steps", f"at most {most}"))
     if not job.trains_script and training.mode != "sync":
         conflicts.append(("gains nothing in async mode, where no round waits", "leave it out"))
-    # Steps can continue during an exchange only if the algorithm does nothing but average models
-    # that plain optimizer steps have changed.
     elif not job.trains_script and not averages_steps(job.message_fields):
         needs = "may need" if is_code_reference(name) else "needs"
         reason = f"{name} {needs} the result of an exchange before its next step"
@@ -288,8 +275,6 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
     if not privacy.active:
         return _unused_privacy_settings(job, source)
     problems = []
-    # First, clipping must bound the effect of one record. That needs a loss for each record by
-    # itself (`has_own_losses`), which the Cox loss of a survival model does not have.
     if (task := TASKS.get(job.data.target)) is not None and not task.has_own_losses:
         message = (
             f"cannot protect this task ({task.title}): its loss compares the records of a batch"
@@ -327,7 +312,6 @@ def check_privacy(job: Job, source: str) -> list[Problem]:
 
 
 def _unused_privacy_settings(job: Job, source: str) -> list[Problem]:
-    """For a job without privacy, report each privacy setting that differs from its default."""
     default = type(job.privacy)()
     message = "has no effect: this job has no privacy"
     hint = 'set privacy.mechanism = "records", or leave it out'
@@ -339,9 +323,6 @@ def _unused_privacy_settings(job: Job, source: str) -> list[Problem]:
 
 
 def _check_private_algorithm(job: Job, source: str) -> list[Problem]:
-    """Check that the algorithm of a private job trains on records, is built in, and does not
-    accumulate the noise.
-    """
     name = job.algorithm.name
     if name == "consensus":
         return [Problem(source, "privacy.mechanism", "trains on no records", "leave [privacy] out")]
@@ -363,7 +344,6 @@ def weakness(job: Job) -> str:
 
 
 def _lost_accuracy(job: Job) -> str:
-    """Return a warning if the job combines a robust rule with fragments or topk, or else ''."""
     gossip = job.gossip
     form = "fragments" if gossip.fragments > 1 else "topk" if gossip.wire == "topk" else ""
     if not form or not job.robust.active or job.robust.rule == "mean":

@@ -1,12 +1,16 @@
 """By which factor the owners of a `scaffold` run shorten their steps.
 
-A joint model *swings* if its mean gradient opposes the one before. Then the *damping* falls below
-1. SGD also hands most of its speed over to the outer momentum: its *rate share* falls from 1 to
-SGD_SHARE as that momentum builds up. Each step is multiplied by both.
+Each step is multiplied by two factors:
+- the *damping* falls below 1 while the joint model *swings*, which means that its mean gradient
+  opposes that of the turn before;
+- the *rate share* is only for SGD. As the outer momentum builds up, it does most of the moving, so
+  this factor falls from 1 to SGD_SHARE.
 
 Owners whose steps are scaled differently would count differently. So each announces its `Scaling`
-with its message, and all go on from the mean of what they mix. Steps are scaled only while all
-owners can do so, with the same kind of optimizer.
+with its message, and takes the mean of the factors that it mixes.
+
+Steps are scaled only while all owners can do so, with the same kind of optimizer. A peer hears only
+its partners, so each passes on its `distance` to the nearest owner that cannot.
 """
 
 from __future__ import annotations
@@ -24,8 +28,9 @@ KINDS = ("", SGD, ADAPTIVE)  # of optimizers, as `gossipd.script.correction.step
 MIN_DAMPING = 0.1
 # The constants below were chosen on tasks like the first ones of `benchmarks.quality`.
 DAMPING_SPEED = 0.3
-# The cosine of successive mean gradients is a little negative in healthy runs too. SGD's mean
-# gradient is a turn's move, and successive moves of a model that only jitters have the cosine −0.5.
+# The damping falls if the cosine of two successive mean gradients is below −TOLERANCE. It is a
+# little negative in healthy runs too. With SGD, the mean gradient is proportional to a turn's move,
+# and if a model only jitters around one point, its successive moves have the cosine −0.5.
 TOLERANCE = {ADAPTIVE: 0.3, SGD: 0.5}
 SGD_SHARE = 0.3
 SGD_HANDOVER = 0.5  # how much of the rate share above SGD_SHARE remains after an exchange
@@ -35,7 +40,7 @@ REACH = 16
 
 @dataclass(frozen=True, slots=True)
 class Scaling:
-    """How a peer scales its steps, or how partners have agreed to."""
+    """How a peer scales its steps."""
 
     kind: str = ""  # of the optimizer; '' if steps cannot be scaled, or are not
     damping: float = 0.0  # 0 for a peer that has no factors yet, such as one that joins
@@ -49,14 +54,14 @@ class Scaling:
 
     @property
     def has_factors(self) -> bool:
-        """Whether it has factors that `after` can give. The margin is for rounding."""
+        """Whether both factors are set, and so at least at their minimum (up to rounding)."""
         return min(self.damping / MIN_DAMPING, self.rate_share / SGD_SHARE) > 0.999
 
     def after(self, cosine: float, overlap_share: float = 0.0) -> Scaling:
         """Return the next turn's scaling, from the cosine of the last two mean gradients."""
         if not self.kind:
             return self
-        # Steps during an exchange notice a swing later.
+        # With overlap, the steps react to a swing later, so tolerate less.
         tolerance = TOLERANCE[self.kind] * (1 - overlap_share)
         damping = self.damping * math.exp(DAMPING_SPEED * (cosine + tolerance))
         rate_share = (
@@ -66,7 +71,8 @@ class Scaling:
 
 
 def announced(own: Scaling, *, is_complete: bool) -> Scaling:
-    """Return what a peer announces. On a complete graph, it need not pass on others' distances."""
+    """Return what a peer announces. On a complete graph, all hear each other, so no distance is
+    passed on."""
     return replace(own, distance=REACH) if is_complete else own
 
 

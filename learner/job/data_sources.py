@@ -15,7 +15,7 @@ from pathlib import Path
 
 from learner.job.references import is_code_reference
 
-OWN = "own"  # each peer's own data; a peer without data cannot train
+OWN = "own"
 # torchvision's data sets, each with the folder of its files below the setting `data.dir`.
 TORCHVISION = {
     "mnist": "MNIST/raw",
@@ -65,7 +65,6 @@ def source_of(text: str) -> str:
     csv:ward.csv.
     """
     kind = text.partition(":")[0]
-    # The text is a complete source already, or is empty.
     if is_source_name(text) or kind in PATHS or is_code_reference(text) or not text:
         return text
     path = Path(file_and_selector(text)[0]).expanduser()
@@ -74,8 +73,7 @@ def source_of(text: str) -> str:
         return f"npz:{text}"
     if path.is_dir():
         return f"csv:{text}" if parquet_files(path) else f"folder:{text}"
-    # A table may be compressed, as in ward.csv.gz, so look at the last two extensions. Any
-    # compressed file is taken for a table. Other text is returned as it is.
+    # A table may be compressed, as in ward.csv.gz. Any compressed file is taken for a table.
     return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
 
 
@@ -98,8 +96,7 @@ def parquet_files(folder: Path) -> list[Path]:
                 parts.append(Path(parent, name))
             elif not name.lower().endswith(BESIDE_PARQUET):
                 return []
-    # Sort by the paths' components, which are strings. Path objects would ignore case on Windows,
-    # and give another order there.
+    # Path objects would sort differently on Windows, where they ignore case.
     return sorted(parts, key=lambda path: path.parts)
 
 
@@ -163,9 +160,7 @@ def is_local(source: str) -> bool:
 
 
 def upload_with(path: str | Path) -> Path | None:
-    """If an absolute path is inside an *upload*, return the upload's folder, else None. An upload
-    is a copy of data that the user has made through the page.
-    """
+    """If an absolute path is inside an upload, return the upload's folder, else None."""
     # An upload's folder is …/uploads/ followed by 32 hex digits.
     match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
     return Path(match[0]) if match else None

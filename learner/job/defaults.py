@@ -75,13 +75,16 @@ def as_submitted(job: Job) -> dict[str, Any]:
     if job.leaves_plan:
         table["plan"] = {}  # an empty section leaves the plan to gossipd
     if job.names_graph:
-        del table["gossip"]["mixing"]  # a complete section would name nothing
+        # The daemon takes a [gossip] with all keys for a program's copy, which leaves the graph
+        # open. So drop one key, which has its default.
+        del table["gossip"]["mixing"]
     plain: dict[str, Any] = json.loads(json.dumps(table))  # with lists in place of tuples
     return plain
 
 
 def as_shown(template: Job) -> dict[str, Any]:
-    """Convert a template to the table of `job.show`, which has its length and its whole graph."""
+    """Convert a template for the API's `job.show`. Unlike in `as_submitted`, the table keeps all
+    keys of the run length and of [gossip]."""
     return as_submitted(replace(template, length_keys=None, names_graph=False))
 
 
@@ -99,7 +102,6 @@ def choose(
     `earlier` is the job of the last run that has trained. `older_member` is the name of a member
     that cannot read a job with scaffold.
     """
-    # Build the three candidates, and then go through the rows of the table at the top of this file.
     plain = without_correction(job, keys)
     corrected = _with_algorithm(plain, name=SCAFFOLD)
     continued = _continuing(plain, keys, earlier)
@@ -145,23 +147,17 @@ def as_chosen_for(job: Job, keys: Collection[str], earlier: Job) -> Job:
 
 
 def is_fallback(job: Job, earlier: Job) -> bool:
-    """Whether `job` equals `earlier`, but with dpsgd in place of scaffold. Such a job sends less
-    data than `earlier`.
-    """
+    """Whether `job` equals `earlier`, but with dpsgd in place of scaffold. It then sends less."""
     return job in _fallbacks(earlier)
 
 
 def continues(job: Job, earlier: Job) -> bool:
-    """Whether `job` goes on with a run of `earlier` at that run's round. It does if it is the same
-    training as `earlier`, or as `earlier` with dpsgd in place of scaffold.
-    """
+    """Whether `job` goes on with a run of `earlier` at that run's round, perhaps as a fallback."""
     return any(map(job.is_same_training, (earlier, *_fallbacks(earlier))))
 
 
 def _obstacle(job: Job, key: str) -> str:
-    """Name the setting because of which the job's checks refuse scaffold. `key` is the setting that
-    the checks have reported.
-    """
+    """Name the setting that rules out scaffold, from the `key` that the checks have reported."""
     if job.privacy.active:  # the checks report only the algorithm's name here
         return "differential privacy"
     return f"{key} = {toml_value(flat(as_table(job)).get(key, ''))}"
@@ -177,9 +173,7 @@ def _fallbacks(job: Job) -> tuple[Job, ...]:
 
 
 def _continuing(job: Job, keys: Collection[str], earlier: Job | None) -> Job | None:
-    """Return `job` with the values for its open keys with which it continues the run of `earlier`.
-    Return None if it cannot continue that run.
-    """
+    """Fill in the open keys so that `job` continues the run of `earlier`; None if it cannot."""
     if earlier is None or job.training.start == "fresh":
         return None
     candidate = as_chosen_for(job, keys, earlier)

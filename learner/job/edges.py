@@ -24,7 +24,7 @@ from learner.schema import Problem, SchemaError
 
 FORM = '"A B", "A B WEIGHT" or "A -> B WEIGHT"'
 SUM_TOLERANCE = 1e-9
-MAX_NETWORK_BYTES = 1 << 20  # the edges that fit into a job take a fifth of it
+MAX_NETWORK_BYTES = 1 << 20  # five times the JSON of the most edges that fit into a job
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,10 +44,9 @@ class Edge:
 
 
 def parse_edge(text: str) -> Edge:
-    """The edge that `text` describes. Raises ValueError with the right form."""
+    """Parse an edge. Raises ValueError with a message for the user."""
     words = text.split()
     one_way = len(words) > 1 and words[1] == "->"
-    # Without the arrow, the words are [one peer, the other peer] and perhaps the weight.
     if one_way:
         del words[1]
     if len(words) not in (2, 3):
@@ -88,8 +87,7 @@ def check_edges(texts: tuple[str, ...]) -> list[str]:
             edges.append(parse_edge(text))
         except ValueError as error:
             problems.append(str(error))
-    # Build the rows of the mixing matrix: rows[receiver][sender] is the weight that the receiver
-    # gives to the sender's model.
+    # The mixing matrix, as rows[receiver][sender].
     rows: defaultdict[str, dict[str, float | None]] = defaultdict(dict)
     for edge in edges:
         for receiver, sender in edge.transfers:
@@ -98,7 +96,6 @@ def check_edges(texts: tuple[str, ...]) -> list[str]:
             rows[receiver][sender] = edge.weight
     if len({edge.weight is None for edge in edges}) > 1:
         problems.append("some edges have a weight and some have none; give one to all or to none")
-    # What remains to 1 is the peer's own weight, which must not be negative.
     for receiver, row in rows.items():
         total = math.fsum(weight for weight in row.values() if weight is not None)
         if total > 1 + SUM_TOLERANCE:
@@ -143,14 +140,12 @@ def edges_of(text: str, *, source: str) -> tuple[str, ...]:
 
 
 def _neighbours(node: dict[str, Any]) -> dict[str, float]:
-    """Return the weight that a node gives to each of its neighbours, by the neighbour's id."""
     return {_id(neighbour): float(neighbour["weight"]) for neighbour in node["neighbors"]}
 
 
 def _id(entry: dict[str, Any]) -> str:
-    """Return a node's id. Raises TypeError unless it is a non-empty text without white space."""
     name = entry["id"]
-    if not isinstance(name, str) or not name or name.split() != [name]:
+    if not isinstance(name, str) or not name or name.split() != [name]:  # no white space
         raise TypeError
     return name
 

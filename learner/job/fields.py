@@ -29,9 +29,7 @@ class Kind(Enum):
 
 
 class Update(Enum):
-    """What has changed the sent model in this round: local optimizer steps, or an outer
-    optimizer.
-    """
+    """What has changed the sent model in this round."""
 
     STEPS = auto()
     OUTER_OPTIMIZER = auto()
@@ -69,6 +67,7 @@ LOG_NORM = exact("log norm")
 # The age determines the mixing weights.
 AGE = exact("age", why_whole="an age belongs to a whole model")
 
+# Texts for `why_whole`, which end the message "NAME needs whole messages: …".
 ASYNC_DPSGD = 'earlier versions know it without this; dpsgd with mode "async" is the same'
 _ADAPTIVE = "its step sizes do not fit trackers of which a part was exchanged"
 _ALTERNATING = "rounds alternate between two vectors, and each would always send the same part"
@@ -106,20 +105,20 @@ def is_one_model(fields: Fields) -> bool:
 
 
 def mixes_by_graph(fields: Fields) -> bool:
-    """Whether the next model is the mean of the peers' updated ones, by the graph's weights."""
+    """Whether the next model is the mean of the peers' trained models, by the graph's weights."""
     return any(field.update for field in fields) and AGE not in fields
 
 
 def averages_updates(fields: Fields) -> bool:
-    """Whether the algorithm needs only the mean of the peers' updated models, which is what secure
-    aggregation gives.
+    """Whether the algorithm needs only the mean of the trained models, as secure aggregation gives
+    it. That is `mixes_by_graph`, without a field that needs whole messages.
     """
     return mixes_by_graph(fields) and not why_whole(fields)
 
 
 def averages_steps(fields: Fields) -> bool:
-    """Whether the algorithm only averages models that plain local steps have changed. Then frozen
-    weights need not be sent, and further steps can be taken during the exchange.
+    """Whether `averages_updates` holds, and plain local steps make the updates. Then frozen weights
+    need not be sent, and further steps can be taken during the exchange.
     """
     return averages_updates(fields) and fields[0].update is Update.STEPS
 

@@ -46,8 +46,9 @@ class ChangesOfCopy(_Form, frozen=True):
 
 
 class MinusOwnEarlier(_Form, frozen=True):
-    """A whole message that lacks this peer's newest steps. Only its difference from an earlier
-    message of this peer is added. In a sync job, its weight is not part of the sum of 1."""
+    """A whole message that lacks the receiver's newest steps, which averaging would partly undo. So
+    the receiver adds weight × (this message − an earlier message of its own). In a sync job, the
+    row's other weights sum to 1 without this one."""
 
 
 class Unweighted(_Form, frozen=True):
@@ -60,13 +61,13 @@ Compressed = ChangesOfJoint | ChangesOfCopy
 Form = Whole | TopKChanges | JointForm | CopyForm | MinusOwnEarlier | Unweighted
 
 
-# Two texts of `Announce.form`.
+# A daemon tells its partners the form as a text, in the field `form` of its note `Announce`.
 WHOLE = "whole"
 OF_COPY = "copy "
 
 
 def text_of(form: Form) -> str:
-    """Write a form for `Announce.form`."""
+    """Write a form as that text. Only the forms of a plan need one; all others give ''."""
     match form:
         case ChangesOfJoint(digest):
             return digest
@@ -76,7 +77,7 @@ def text_of(form: Form) -> str:
 
 
 def form_in(text: str) -> Form:
-    """The inverse of `text_of`."""
+    """Read the result of `text_of`; '' gives `Whole`."""
     if text.startswith(OF_COPY):
         return ChangesOfCopy(text.removeprefix(OF_COPY))
     if text == WHOLE:

@@ -4,7 +4,9 @@ Before each exchange, every member tells its partners its `MemberState`. No memb
 decides by the same rule from the same states. Members that have heard different states choose
 different forms or spans. They then lose an exchange, and `learner.job.agreement` reunites them.
 
-In a network without a joint model, each member plans for itself, from its neighbours' states.
+That is so if all members exchange with all (`is_with_all`), and so may keep a joint model.
+Otherwise each member plans for itself, from its neighbours' states, and sends changes of its public
+copy.
 """
 
 from __future__ import annotations
@@ -33,8 +35,9 @@ from learner.job.plans import Turn, can_overlap, next_turn
 from learner.job.settings import Job
 from learner.job.sizes import weighs_records
 
-# Members that do not all reach each other, as after a block, can share neither a joint model nor a
-# span. So many exchanges are tolerated, because links come up one by one after a join or a split.
+# An exchange is *partial* if the members do not all reach each other. They can then share neither a
+# joint model nor a span. A few are tolerated, because links come up one by one after a join or a
+# split.
 MAX_PARTIAL_EXCHANGES = 3
 
 
@@ -46,8 +49,7 @@ class Decision:
     bits: float = 0.0  # for each weight in that message; 0 if it is not compressed
     next_turn: Turn = field(default_factory=Turn)
     slowest: str = ""  # the member whose line is clearly the slowest
-    # For how many successive exchanges the members have named different groups.
-    partial_exchanges: int = 0
+    partial_exchanges: int = 0  # in a row, up to this one
     agreement: Agreement | None = None  # if changes of a joint model are sent
     disbelieved: tuple[str, ...] = ()  # the members whose times several others contradict
     wants_copies: bool = False  # whether this peer would send changes of its copy
@@ -66,8 +68,9 @@ class Decision:
         return replace(self, form=Whole(), bits=0.0, partners=())
 
     def needs_kernels(self, *, is_with_all: bool) -> bool:
-        """Whether this exchange may be more than plain gossip. A neighbour that plans for itself
-        may send changes of a common first model, unannounced."""
+        """Whether this peer may have to encode or decode more than plain gossip does."""
+        # A model that all have, such as the initial one, stands in for a missing copy. So a
+        # neighbour can send changes of it before it has said that it wants copies.
         may_get_changes = (
             not is_with_all and self.own is not None and bool(self.own.reference_digest)
         )
@@ -89,10 +92,10 @@ class Decision:
     def row(
         self, job: Job, of_graph: MixingRow, *, me: str, records_of: Callable[[str], int]
     ) -> MixingRow:
-        """Complete the row that the job's graph gives to the messages that have arrived.
+        """Return the row to mix by: `of_graph`, with the form of this peer's message.
 
-        For a joint model, all members must use the same weights, so the graph does not count.
-        `Lags.weigh` scales their sum to 1.
+        For a joint model, all members must use the same weights. So each gets 1, or its number of
+        records, in place of the graph's weight. `Lags.weigh` later scales their sum to 1.
         """
         if isinstance(self.form, JointForm):
             weight_of = records_of if weighs_records(job) else lambda member: 1
@@ -124,14 +127,13 @@ def decide(
 ) -> Decision:
     """Plan the exchange for which this peer (`me`) has told its state.
 
-    `states` also has the newest state of each partner. `is_with_all` says whether the network may
-    keep a joint model. `rounds_left` counts the rounds after this exchange, and `last` is the
-    previous decision.
+    `states` also has the newest state of each partner. `rounds_left` counts the rounds after this
+    exchange, and `last` is the previous decision.
     """
     own = states[me]
     shortest_turn = next_turn(job, Plan(), overlap=own.overlap, rounds_left=rounds_left)
-    # Partners head for a later exchange, as after a join. Catch up, and exchange nothing. But a
-    # group does not follow a single member.
+    # Partners may be in a later round, as after a join. Catch up without an exchange if two of them
+    # share a later round, or if one is ahead and this peer is alone in its round.
     counts = Counter(state.round for state in states.values())
     most_ahead = max((counts[later] for later in counts if later > own.round), default=0)
     if is_with_all and most_ahead >= min(2, counts[own.round]):
@@ -182,13 +184,15 @@ def decide(
                 partners=tuple(sorted(agreement.members - {me})),
             )
             return joint if me in agreement.members else joint.sitting_out()
-    if gossip.partial_exchanges > 1:  # the first time, a state may only be older than a join
+    # The members get no new joint model while they do not all reach each other. One partial
+    # exchange does not show that: a member may have sent its state just before another one joined.
+    if gossip.partial_exchanges > 1:
         return replace(gossip, next_turn=shortest_turn)
     return replace(gossip, form=WholeForJoint(), partners=tuple(others)) if bits else gossip
 
 
 def _disbelieved(states: Mapping[str, MemberState]) -> tuple[str, ...]:
-    """Of two members that contradict each other, neither is blamed."""
+    """Return the members whose times the others contradict. With only two, either may be wrong."""
     members = sorted(states) if len(states) > 2 else []
     return tuple(member for member in members if has_impossible_times(member, states))
 
@@ -203,11 +207,9 @@ def _plan(
     notes = states.values()
     owners = [replace(states[member].times, rate=_rate_of(member, notes)) for member in members]
     may_overlap = can_overlap(job) and all(note.follows_plan for note in notes)
-    # A peer that is alone needs no plan. A plan that the job fixes is used as far as the members
-    # can follow it. Otherwise compute the best plan from the measurements.
     if len(members) == 1:
         plan = Plan()
-    elif job.plan.is_fixed:
+    elif job.plan.is_fixed:  # use it as far as the members can follow it
         plan = Plan(
             (job.plan.bits,) * len(members) if job.plan.bits and workload.can_compress else ()
         )
@@ -225,9 +227,7 @@ def _plan(
 
 
 def _rate_of(sender: str, notes: Collection[MemberState]) -> float:
-    """Return the lowest rate, in bytes per second, at which any member receives the sender's
-    messages.
-    """
+    """Return the lowest bytes per second at which any member receives the sender's messages."""
     return min(note.rates.get(sender, math.inf) for note in notes)
 
 

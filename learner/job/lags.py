@@ -5,8 +5,7 @@ undoes a part of these steps. But giving it the weight zero would disconnect a g
 So each peer announces its lag. It is 0 at an active peer. At an idle peer, it becomes the number of
 edges to the nearest active peer. Then:
 
-- a peer takes the mean of the messages with the smallest lag. At an idle peer, these are messages
-  of other peers;
+- a peer takes the mean of the messages with the smallest lag;
 - for each remaining message, the peer adds w × (that message − its own message of the same lag),
   where w comes from the sender's usual weight. This difference holds what other peers have learnt,
   and undoes no steps. On a complete graph it holds nothing new, and is left out.
@@ -20,7 +19,7 @@ Rules kept here:
 - a joint model is the mean of the active peers, or of all peers if none is active;
 - jobs with a robust rule ignore lags. Without its idle honest partners, or without its own model, a
   peer could have a majority of Byzantine messages;
-- peers before IDLE_SINCE announce no lag, and count as active;
+- peers of a protocol version before IDLE_SINCE announce no lag, and count as active;
 - a round that sends only compressed changes (`gossip.wire` topk and sparse, or a plan) has no
   earlier messages to compare with. Unless the graph is complete, idle peers take the mean of all
   their partners, and keep their usual weight.
@@ -45,11 +44,7 @@ MAX_COMPARED_IDLE = 0.25
 
 
 def heeds_lags(job: Job, number: int) -> bool:
-    """Whether the lags change the mixing weights in round `number` of a job.
-
-    They do only if the algorithm averages the trained models by the graph's weights, and without a
-    robust rule. Nor do they in the last rounds of a private job, in which no peer trains (`rests`).
-    """
+    """Whether the lags change the mixing weights in round `number` of a job."""
     return mixes_by_graph(job.message_fields) and not job.robust.active and not job.rests(number)
 
 
@@ -80,7 +75,7 @@ class Lags:
         # By fragment: the last round whose steps are in the model, and this peer's last message.
         self._stepped = [0] * job.gossip.fragments
         self._previous: dict[int, OwnMessage] = {}
-        # This peer's messages are kept until this round. So they take memory only while peers are
+        # The round until which `_previous` is filled, so that it takes memory only while peers are
         # idle.
         self._keeps_until = 0
 
@@ -121,12 +116,10 @@ class Lags:
             return row.mean_of(lags, with_own=True)
         if not heeds_lags(self._job, number):
             return row
-        # Find for each message the last round whose steps are in it. After the mixing, this peer's
-        # model has the newest of these steps.
         fragment = number % len(self._stepped)
         own_message = OwnMessage(message, number - self.own(number))
         stepped = {peer: number - lag for peer, lag in lags.items()}
-        self._stepped[fragment] = max([own_message.stepped, *stepped.values()])
+        self._stepped[fragment] = max([own_message.stepped, *stepped.values()])  # after the mixing
 
         # If the lags differ, keep this peer's messages until each fragment has been exchanged over
         # each graph of the period, because a later round may need to subtract them.
@@ -151,16 +144,12 @@ def _weighed(
     are in its message."""
     newest_step_round = max(own_message.stepped, *stepped.values())
     is_behind = own_message.stepped < newest_step_round
-    # The usual weights of the senders whose messages have the newest steps.
     newest_weights = {
         peer: row.weights[peer] for peer in stepped if stepped[peer] == newest_step_round
     }
-    # Two simple cases come first. On a complete graph, take only the mean of the newest
-    # messages. With copies, no differences are possible: a peer that is behind takes the mean
-    # of all senders, and any other peer keeps the usual weights.
     if is_complete:
         return row.mean_of(newest_weights, with_own=not is_behind)
-    if row.own_form != Whole():
+    if row.own_form != Whole():  # compressed changes
         return row.mean_of(stepped, with_own=False) if is_behind else row
 
     # For each sender that lacks the newest steps, choose the own message that is subtracted

@@ -21,7 +21,7 @@ WrittenLength = Mapping[str, int]
 
 
 def written_length(job: Job) -> WrittenLength:
-    """Return the length that the file of `job` sets. For a submitted job, assume that it sets all
+    """Return the length that the file of `job` sets. For a posted job, assume that these are the
     values that differ from the defaults, as releases before 0.6.0 did."""
     values = {key: getattr(job.training, key) for key in LENGTH_KEYS}
     if job.length_keys is None:
@@ -39,7 +39,7 @@ def as_written(job: Job, length: WrittenLength) -> Job:
 
 
 def open_length_keys(job: Job) -> tuple[str, ...]:
-    """Return the keys that the file of `job` leaves to a script. A submitted job has none."""
+    """Return the keys that the file of `job` leaves to a script. A posted job has none."""
     written = LENGTH_KEYS if job.length_keys is None else job.length_keys
     return tuple(key for key in LENGTH_KEYS if key not in written)
 

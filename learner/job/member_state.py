@@ -1,8 +1,9 @@
 """What a member tells its partners before a planned exchange, and which measurements they believe.
 
-A turn and its exchange take about equally long at all members, because they wait for each other. So
-a real slowness shows in every member's `Witness`, and an invented one in none of the others'. The
-witnesses travel in the states, so that all members ignore the same measurements.
+A member could spoil the plan by claiming to be very slow. But members wait for each other, so a
+real slowness makes everyone's turns long. Each member therefore reports how slow its own recent
+turns were (`Witness`), and a claim far beyond all other reports is ignored. All members get the
+same reports, so they ignore the same claims.
 """
 
 from __future__ import annotations
@@ -13,37 +14,38 @@ from dataclasses import dataclass, field, replace
 
 from learner.job.planning import Owner
 
-# A measurement may be this many times slower than what the others have seen, plus SLACK_S. Guesses:
-# the others notice a new slowness one turn later.
+# A measurement may be this many times slower than what the others have seen, plus SLACK_S, because
+# they notice a new slowness only one turn later. Both values are guesses.
 SLACK = 4.0
 SLACK_S = 5.0
 
 
 @dataclass(frozen=True, slots=True)
 class Witness:
-    """The worst that a member's recent turns allow for any member."""
+    """How slow a member's recent turns were. No partner can have been slower than that."""
 
     max_s: float = math.inf  # the longest turn, with its exchange
-    min_rate: float = 0.0  # the bytes of a turn's smallest message, over that turn's seconds
+    # The lowest rate of a turn: the bytes of its smallest message, divided by its seconds.
+    min_rate: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
 class MemberState:
-    """What a member knows before exchange `round`. The note `Conditions` carries these fields, and
-    describes them. A fixed plan needs no measurements."""
+    """What a member tells before exchange `round`, in its note `Conditions`. A fixed plan needs no
+    measurements."""
 
     round: int
-    overlap: int
-    reference_digest: str
-    group: int
-    follows_plan: bool
-    copies: Mapping[str, str]
-    wants_copies: bool
+    overlap: int  # its steps during that exchange
+    reference_digest: str  # of its joint model, or ''
+    group: int  # a digest of itself and the members that train with it
+    follows_plan: bool  # whether its turns can have a span and an overlap
+    copies: Mapping[str, str]  # the names of the public copies that it keeps, by member
+    wants_copies: bool  # whether it would send changes of its copy
     times: Owner = Owner(0.0, 0.0)  # noqa: RUF009 (frozen)
-    rates: Mapping[str, float] = field(default_factory=dict)
-    lacks_kernels: bool = False
+    rates: Mapping[str, float] = field(default_factory=dict)  # bytes per second, by sender
+    lacks_kernels: bool = False  # if so, it needs whole messages
     partners: frozenset[str] = frozenset()
-    refused: frozenset[str] = frozenset()
+    refused: frozenset[str] = frozenset()  # the partners that may not become entrants now
     witness: Witness = Witness()
 
     def copy_of(self, member: str) -> str:
@@ -65,7 +67,7 @@ def has_impossible_times(member: str, states: Mapping[str, MemberState]) -> bool
 
 
 def credible(states: Mapping[str, MemberState]) -> dict[str, MemberState]:
-    """Drop the measurements of each member that `has_impossible_times`. It keeps its weight."""
+    """Return all states, but without the measurements of members that `has_impossible_times`."""
     unmeasured = {
         member: replace(state, times=Owner(0.0, 0.0), rates={})
         for member, state in states.items()

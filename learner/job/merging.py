@@ -12,9 +12,10 @@ Rules kept here:
   usual graph, which only brings the models closer;
 - values are sent as float32. Only a job with top-k compression (`topk`, `sparse`) rounds them to 8
   bits;
-- sums in another order round differently. So if two peers' models count as equal, both peers keep
-  the model with the lower digest, until all have the same bits. This is not possible with 8 bits;
-- a job with fragments merges one in each exchange, and all of them with the same partners.
+- each peer adds the models in another order, so the averages differ in their last bits. So if two
+  partners' models count as equal, both keep the one with the lower digest, until all have the same
+  bits. This is not possible with 8 bits;
+- a job with fragments exchanges each of them with a partner, before it goes on to the next partner.
 """
 
 from __future__ import annotations

@@ -57,5 +57,6 @@ def ids_in(paths: Sequence[PurePath], patterns: Sequence[str]) -> list[str]:
 
 
 def _compiled(pattern: str) -> re.Pattern[str]:
+    """`*` matches any text, and `{group}` captures the shortest text without a slash."""
     before, after = (".*?".join(map(re.escape, part.split("*"))) for part in pattern.split(GROUP))
     return re.compile(f"{before}([^/]+?){after}", re.IGNORECASE)

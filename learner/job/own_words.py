@@ -5,8 +5,9 @@ words for them. The entry maps each value of the job to one word, or to a list o
 {"female": "F", "male": ["M", "man"]}. A cell with the job's own spelling needs no entry. In a
 numeric column, {"91": "300"} means that 300 in the table is read as 91.
 
-Two meanings change other columns of the row (`learner.data.tables.qualifiers`):
-{"18 x mg/dL": "mmol/L"} in a column of units, and {"boxes unknown": "0"} in a form's status.
+Two special values change how other columns of the row are read (`learner.data.tables.qualifiers`):
+- {"18 x mg/dL": "mmol/L"} in a column of units multiplies the numbers of rows with mmol/L by 18;
+- {"boxes unknown": "0"} in a form's status turns its checkboxes into missing values in rows with 0.
 """
 
 from __future__ import annotations

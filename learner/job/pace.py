@@ -2,9 +2,9 @@
 
 Theory of operation. A peer that takes more steps than others would pull the joint model towards its
 own data. So each peer scales its update as if it had taken the same number of steps, the effective
-steps (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). There is no server to choose that
-number: each peer announces its pace to all members, and each peer computes the number from all
-paces.
+steps (FedNova: Wang, Liu, Liang, Joshi & Poor, NeurIPS 2020). Without momentum, its *scale* is
+effective steps / own steps. There is no server to choose the effective steps: each peer announces
+its pace to all members, and each peer computes the number from all paces.
 
 Scaling afterwards assumes that the update is proportional to the steps, which holds only for small
 learning rates. So a peer does as much of the scaling as it can by adjusting its learning rate
@@ -30,9 +30,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 
-# A step that would just reach a minimum stays stable with up to twice the learning rate. So does an
-# update that is stretched to twice its length. A slow peer does both, so MAX_SCALE is 2 × 2.
-# MAX_EXPECTED_SCALE leaves room for a varying number of steps.
+# A step that would just reach a minimum stays stable up to twice its length. A slow peer both
+# raises its learning rate and stretches its update, so MAX_SCALE is 2 × 2. MAX_EXPECTED_SCALE
+# leaves room for a varying number of steps.
 MAX_EXPECTED_SCALE = 3.0
 MAX_SCALE = 4.0
 MIN_SHARE = 0.1  # the smallest factor of the learning rate, so that steps are not lost to rounding
@@ -123,14 +123,17 @@ class ScriptTurns:
 
 
 def effect(steps: int, momentum: float) -> float:
-    """How far `steps` steps move along a constant gradient, in units of the learning rate: ‖a‖₁ of
-    FedNova, for Nesterov's `momentum` that begins anew in each round. Momentum that is kept from
-    round to round gives all steps the same effect; then `momentum` is 0."""
+    """How far `steps` steps move along a constant gradient, in units of the learning rate.
+
+    This is ‖a‖₁ of FedNova. If Nesterov's `momentum` begins anew in each round, the first steps
+    move less than the later ones. If it is kept from round to round, all steps move equally far:
+    pass 0 then.
+    """
     return (steps - carried(steps, momentum)) / (1 - momentum)
 
 
 def carried(steps: int, momentum: float) -> float:
-    """How far `steps` steps move along the momentum with which they began."""
+    """How far the initial momentum alone moves in `steps` Nesterov steps: β² + … + β^(steps+1)."""
     return momentum**2 * (1 - momentum**steps) / (1 - momentum)
 
 
@@ -138,7 +141,7 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
     """Compute the effective steps; 0 if no peer has announced its pace.
 
     `paces` has a pair for each peer: its steps (0 if unknown), and its weight in the average of the
-    models. For `momentum`, see `effect`. `is_robust` is true if the job has a robust rule.
+    models. For `momentum`, see `effect`.
     """
     if not (known := [(steps, weight) for steps, weight in paces if steps]):
         return 0
@@ -163,9 +166,9 @@ def scale(steps: int, effective: int, momentum: float) -> float:
 
 
 def rate_share(expected_scale: float) -> float:
-    """Return the factor for a peer's learning rate. A fast peer (scale below 1) takes shorter
-    steps. A slow peer must stretch its update, which is risky, so it splits the factor evenly
-    between its learning rate and the final scaling.
+    """Return the factor for a peer's learning rate. A fast peer (scale below 1) puts its whole
+    scale into the rate. Longer steps are risky, so a slow peer puts only the square root there, and
+    scales its update by the rest.
     """
     return max(MIN_SHARE, min(expected_scale, math.sqrt(expected_scale)))
 

@@ -1,9 +1,9 @@
 """Computes the plan for slow lines from measured times, as a pure function.
 
 The plan has each owner's bits for a weight, and the span of a turn. Only a job's fixed plan has
-overlap: it gains little, and costs the script its joint model.
+overlap: it gains little, and with it the script never holds exactly the joint model.
 
-The aim is the joint model's quality after a given time. The means are, in this order:
+The aim is the joint model's quality after a given time. As the lines get slower, the plan uses:
 - nothing, if whole messages are quick enough;
 - compression, down to ENOUGH_BITS;
 - longer turns, until a turn takes TURN_EXCHANGES times as long as an exchange;
@@ -26,9 +26,9 @@ GOOD_SHARE = 0.8
 NEGLIGIBLE_S = 0.5
 # Smaller messages are never compressed: round trips take longer than their bytes.
 MIN_MESSAGE_BYTES = 32_768
-STEPS_SHARE = 0.88  # a message gets more than ENOUGH_BITS only if steps keep this part of the time
+STEPS_SHARE = 0.88  # a message exceeds ENOUGH_BITS only if steps still take this part of the time
 NO_STEPS_S = 1e-6  # a round with less time in steps than this counts as having no steps
-# Bits for each weight in one message. Fewer bits in shorter turns give worse models.
+# Bits for each weight in one message. Below this, longer turns give better models than fewer bits.
 ENOUGH_BITS = 3.0
 # The minimum bits for each weight and training step: for the mean of all owners, and for a single
 # owner.
@@ -86,21 +86,24 @@ def plan_exchange(workload: Workload, owners: Sequence[Owner]) -> Plan:
     work_s = max(owner.work_s or owner.whole_work_s for owner in owners)
     # How many bits for each weight each owner can send in a second.
     speeds = [8 * owner.rate / workload.weights for owner in owners]
-    enough_s = ENOUGH_BITS / min(speeds)
+    enough_s = ENOUGH_BITS / min(speeds)  # a transfer of ENOUGH_BITS on the slowest line
     exchange_s = min(whole_s, work_s + enough_s) if workload.can_compress else whole_s
     rounds = 1
     if workload.can_span:
         wanted = math.ceil(TURN_EXCHANGES * exchange_s / round_s)
         rounds = max(1, min(wanted, longest_span(workload.rounds)))
     turn_s = rounds * round_s
+    # A transfer may take `free_s`, which leaves the steps their STEPS_SHARE. It may take longer to
+    # carry ENOUGH_BITS, but not longer than the turn, unless the minimum bits need that.
     free_s = turn_s * (1 / STEPS_SHARE - 1) - work_s
     steps = rounds * workload.round_steps if workload.counts_steps else math.inf
     transfer_s = _with_minimum_bits(max(free_s, min(enough_s, turn_s)), speeds, steps)
     saves_time = work_s + transfer_s < whole_s
     if not (workload.can_compress and saves_time):
         return Plan((), rounds)
-    # A fast owner does not send more just because all wait for a slow owner: the slow
-    # owner's line would have to receive that too.
+    # Each owner sends the bits that fit into `transfer_s`, but more than ENOUGH_BITS only within
+    # `free_s`. Otherwise a fast owner would fill the wait for a slow one, whose line would have to
+    # receive that too.
     fitting = (min(speed * transfer_s, max(ENOUGH_BITS, speed * free_s)) for speed in speeds)
     return Plan(tuple(round(min(MAX_BITS, bits), 2) for bits in fitting), rounds)
 

@@ -1,7 +1,6 @@
 """Decides which jobs can have a plan, and what follows from it.
 
-`learner.job.planning` computes the plan. If all owners exchange with each other, they keep one
-joint model, which is the reference of the compressed changes.
+`learner.job.planning` computes the plan.
 """
 
 from __future__ import annotations
@@ -83,25 +82,26 @@ def has_joint_model(job: Job, owners: int) -> bool:
 
 
 def leaves_graph(job: Job) -> bool:
-    """Whether a job for scripts leaves its graph to gossipd, if it has the automatic plan."""
+    """Whether a script's job leaves its graph open. With the automatic plan, gossipd chooses it."""
     return job.trains_script and has_default_graph(job) and not job.names_graph
 
 
 def topology_for(job: Job, owners: int) -> str:
-    """Choose the topology of a job that `leaves_graph`: up to MAX_OWNERS mix all with all. For a
-    few owners, the default graph is complete anyway."""
+    """Choose the topology of a job that `leaves_graph`: complete for up to MAX_OWNERS. With at most
+    degree + 1 owners, the default graph is complete already, and stays."""
     return "complete" if job.gossip.degree + 1 < owners <= MAX_OWNERS else job.gossip.topology
 
 
 def with_chosen_graph(job: Job) -> Job:
-    """Give a job as its file has it the topology that `partition.parts` daemons would choose."""
+    """For the laboratory: set the topology that a network of `partition.parts` daemons would
+    choose. `job` must come from its file, and so still show what is open."""
     if not ((job.leaves_plan or job.plan.auto) and may_have_plan(job) and leaves_graph(job)):
         return job
     return replace(job, gossip=replace(job.gossip, topology=topology_for(job, job.partition.parts)))
 
 
 def can_overlap(job: Job) -> bool:
-    """Whether a plan may choose the rounds between two exchanges, and the steps during one."""
+    """Whether a plan may give the job's turns an overlap, and a span of several rounds."""
     return job.trains_script and not job.training.round_s and not job.training.delay
 
 
@@ -127,11 +127,11 @@ def workload_of(job: Job, weights: int, whole_bytes: int) -> Workload:
 def next_turn(job: Job, plan: Plan, *, overlap: int, rounds_left: int) -> Turn:
     """Return the next turn, after an exchange during which `overlap` steps were taken.
 
-    These steps belong to the next turn, and at least one more step must follow them. So the last
-    exchange of a run has no overlap.
+    Steps during an exchange belong to the turn after it, which must have at least one further step.
+    That sets this turn's minimum span, and limits its own overlap near the end of the run.
     """
     steps = job.training.local_steps
-    min_span = overlap // steps + 1  # the rounds that hold these steps and one more
+    min_span = overlap // steps + 1
     span = max(1, min(rounds_left, max_span(job), max(plan.rounds, min_span)))
     steps_after_turn = (rounds_left - span) * steps
     return Turn(span, max(0, min(plan.overlap, steps_after_turn - 1)))

@@ -24,7 +24,7 @@ COLUMN_KEYS = ("names", "values", "factors")
 READING = ("missing", "date_numbers", "notation")
 SEEN = ("headings", "units")
 ALL_KEYS = (*COLUMN_KEYS, *READING, *SEEN)
-BRIGHTNESS = "brightness"  # a special key in `factors`: the owner's answer about pictures
+BRIGHTNESS = "brightness"  # in `factors`, 1 confirms that unusually bright or dark pictures fit
 CLASS_FOLDERS = "class folders"  # a special key in `values`: the owner's folder for each class
 Matching = dict[str, dict[str, Any]]
 

@@ -87,16 +87,16 @@ def job_from_table(
 ) -> Job:
     """Build a checked job from a plain table. Raises SchemaError with every problem.
 
-    A posted job (`is_posted`) must have its base pinned already. It may name a metric that it does
-    not have, because earlier releases allowed that. The base of any other job is pinned here; see
-    `base_for` for that and for `bases_dir`. `shelf` is the name that `bases_dir` had in 0.2.0.
+    A posted job (`is_posted`) must have its base pinned already. Its `training.best_by` and
+    `data.event` are not checked, because earlier releases allowed more. The base of any other job
+    is pinned here; see `base_for` for that and for `bases_dir`. `shelf` is the name that
+    `bases_dir` had in 0.2.0.
     """
     job = _parsed(table, source, is_posted)
     base_name = job.model.base
     pinned = job.model.pinned
     if not base_name or (pinned and not is_folder(base_name)):
         return job
-    # Find the base, write its name and pin into the table, and check the table again.
     base = base_for(base_name, pinned, source, bases_dir or shelf)
     model = {**table["model"], "base": base.name, "pinned": base.as_table()}
     return _parsed({**table, "model": model}, source, is_posted)
@@ -114,8 +114,6 @@ def with_pin(table: dict[str, Any], *, source: str) -> dict[str, Any]:
 
 def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     """Fill in the defaults, parse and check a table, and record which keys it leaves to gossipd."""
-    # Step 1: fill in the defaults that depend on other keys. A job with a base has other defaults
-    # for [model].
     if written_base(table):
         table = {**table, "model": {**MODEL_DEFAULTS, **table["model"]}}
     # `algorithm = "NAME"` is short for a section with only that name.
@@ -127,12 +125,10 @@ def _parsed(table: dict[str, Any], source: str, is_posted: bool) -> Job:
     # A job with columns trains on each owner's own table, and its task follows from the columns.
     if isinstance(data := table.get("data"), dict) and data.get("columns"):
         table = {**table, "data": {"source": OWN, **target_given_by(data["columns"]), **data}}
-    # Step 2: parse and check. `with_defaults` adds the topology that secure aggregation needs.
     written_training = table.get("training", {})
-    table = with_defaults(table)
+    table = with_defaults(table)  # those of secure aggregation
     job = parse(Job, table, source=source, check=_check_posted if is_posted else _check_new)
-    # Step 3: record what the user left open. The plan can be open only if the algorithm's name is
-    # too.
+    # The plan can be open only if the algorithm's name is too.
     leaves_name = algorithm_keys is not None and "name" not in algorithm_keys
     length_keys = None
     if job.trains_script and not is_posted:
@@ -174,7 +170,8 @@ def _leaves_plan(table: dict[str, Any]) -> bool:
 
 
 def _names_graph(table: dict[str, Any]) -> bool:
-    """Whether a table names its graph. One with all keys is a copy that a program has made."""
+    """Whether the user has chosen the graph. A [gossip] with all keys shows no choice, because a
+    program has written it."""
     written = table.get("gossip", {}).keys()
     is_copy = all(setting.key in written for setting in declared(Gossip) if not setting.since)
     return not is_copy and bool({"topology", "degree"} & written)
@@ -202,16 +199,15 @@ def job_from_file(path: Path, *, bases_dir: Path | None = None) -> Job:
 
 
 def read_table(path: Path) -> dict[str, Any]:
-    """The table of a job file, not yet checked. `gossip.network` may name a network file beside it,
-    whose edges then are the job's, `model.name` a file with code, and `model.base` a folder.
-    Raises SchemaError, OSError."""
-    # Resolve what is relative to the job's file: `with_code` reads the model's code into the table,
-    # and `located` makes the path of a base's folder absolute.
+    """Return the unchecked table of a job file. Raises SchemaError, OSError.
+
+    Paths are relative to the file. The code that `model.name` names, and the edges of the file
+    `gossip.network`, are read into the table. A folder in `model.base` gets its absolute path.
+    """
     table = located(with_code(read_toml(path), beside(path.parent, str(path))), path.parent)
     gossip = table.get("gossip")
     if not isinstance(gossip, dict) or "network" not in gossip:
         return table
-    # Replace the key `network` by a static topology with the edges from that file.
     rest = {key: value for key, value in gossip.items() if key != "network"}
     file = path.parent / str(gossip["network"])
     edges = list(edges_of(read_text(file), source=str(file)))
@@ -235,7 +231,6 @@ def job_from_json(text: str, *, source: str, limit: int = MAX_JOB_BYTES) -> Job:
 
 
 def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
-    """Check that the topology fits the degree and the listed edges."""
     problems = [Problem(source, "gossip.edges", wrong) for wrong in check_edges(gossip.edges)]
     if gossip.topology == "expander" and gossip.degree % 2:
         hint = f"take {gossip.degree + 1}"
@@ -250,9 +245,6 @@ def _check_gossip(gossip: Gossip, source: str) -> list[Problem]:
 
 
 def _check_robust(job: Job, source: str) -> list[Problem]:
-    """Check that the robust rule fits the algorithm and the topology, and that its aggregators are
-    configured correctly.
-    """
     robust = job.robust
     algorithm = job.algorithm
     problems = []
@@ -271,8 +263,7 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
         problems.append(
             Problem(source, "robust.aggregator_info", "is required for rule byzfl", hint)
         )
-    # Check the aggregators that are written in the format of the ByzFL library. Each entry is (the
-    # key, its value, the aggregators that this key may name).
+    # ByzFL's aggregators, as (the key, its value, the aggregators that this key may name).
     parts = []
     if robust.aggregator_info:
         parts.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
@@ -304,24 +295,19 @@ def problems_of(job: Job) -> list[Problem]:
 
 
 def _check_new(job: Job, source: str) -> list[Problem]:
-    """Run the checks for a job that a user has written and not yet submitted."""
     return _cross_check(job, source) + check_figures(job, source)
 
 
 def _check_posted(job: Job, source: str) -> list[Problem]:
-    """Run the checks for a job that was submitted already, perhaps by an earlier release."""
     return _cross_check(job, source) + check_posted(job.model.base, job.model.pinned, source)
 
 
 def _cross_check(job: Job, source: str) -> list[Problem]:
-    """Run all checks that involve several settings. A failed check does not stop the others, so
-    that the user sees all mistakes at once.
-    """
+    """Run the checks that go beyond a single setting's type and range."""
     problems = _check_texts(job, source) + check_study(job.study, source)
     problems += check_intercepts(
         job.model, source, is_private=job.privacy.active, is_robust=job.robust.active
     )
-    # If the base's pin is invalid, the remaining checks continue without the pin.
     if pin_problems := check_pin(job.model.base, job.model.pinned, source):
         problems += pin_problems
         job = replace(job, model=replace(job.model, pinned={}))  # `job.base` would raise
@@ -338,8 +324,7 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
         problems.append(Problem(source, "data.source", wrong, hint))
     problems += _check_optimizer_and_mode(job, source)
     problems += check_weighting(job, source)
-    # The model "values" is a vector that is only averaged. It and a script are the only models for
-    # which gossipd reads no data.
+    # The model "values" is a vector that is only averaged.
     if name == "values" and job.algorithm.name != "consensus":
         hint = 'set algorithm = "consensus"'
         problems.append(Problem(source, "model.name", "values cannot be trained", hint))
@@ -370,7 +355,6 @@ def _cross_check(job: Job, source: str) -> list[Problem]:
 
 
 def _check_optimizer_and_mode(job: Job, source: str) -> list[Problem]:
-    """Check that the optimizer and the mode (sync or async) suit the algorithm."""
     problems = []
     if job.optimizer.nesterov and job.optimizer.momentum == 0:
         problems.append(Problem(source, "optimizer.nesterov", "needs optimizer.momentum > 0"))

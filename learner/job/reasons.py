@@ -79,7 +79,7 @@ DECLINED = "declined"
 WITHDRAWN = "withdrawn"
 TEXTS[DECLINED] = "its owner has declined"
 TEXTS[WITHDRAWN] = "its owner has withdrawn"
-# Not sent: a peer without a script has announced that one is coming.
+# A text without a code, for a peer that has announced that its script is coming.
 SCRIPT_STARTS = "its script has not attached yet"
 UNKNOWN = "for a reason that this version does not know"
 ANOTHER = "(one of the job's)"  # shown in place of a column name that is not in the job
@@ -87,12 +87,12 @@ MAX_SHOWN = 3
 
 
 def reason(code: str, column: str = "") -> str:
-    """A reason as it is sent."""
+    """Write one reason for sending."""
     return f"{code}:{column}" if column else code
 
 
 def joined(reasons: Iterable[str]) -> str:
-    """Several reasons as they are sent."""
+    """Join reasons for sending, each only once."""
     return "|".join(dict.fromkeys(reasons))
 
 

@@ -94,8 +94,8 @@ def attribute(module: ModuleType, name: str, *, reference: str, kind: Kind) -> C
 
 
 def call(reference: str, options: Mapping[str, Any], *arguments: Any) -> Any:
-    """Load a callable, and call it with `arguments` and the job's options. Raises LearnerError
-    (job), also for any error of the callable."""
+    """Load a callable, and return its result for `arguments` and the job's options. Raises
+    LearnerError (job)."""
     function = load(reference, kind="job")
     with calling(reference):
         return function(*arguments, **options)
@@ -121,7 +121,7 @@ def calling(reference: str) -> Iterator[None]:
 def check_tensor(
     returned: Any, shape: Iterable[int], who: str, wanted: str = "torch.float32"
 ) -> None:
-    """Raises LearnerError (job) unless `who` gave a tensor of that shape and type."""
+    """Raise LearnerError (job) unless the code `who` returned this shape and the `wanted` dtype."""
     dtype = getattr(returned, "dtype", type(returned).__name__)
     actual_shape = list(getattr(returned, "shape", ()))
     if str(dtype) != wanted or actual_shape != list(shape):
@@ -132,7 +132,7 @@ def check_tensor(
 
 
 def check_code(question: CheckCode) -> None:
-    """Import each reference. Raises LearnerError (job)."""
+    """Check that each reference can be loaded, which runs its code. Raises LearnerError (job)."""
     for reference in question.references:
         if reference.partition(":")[0].endswith(".py"):
             load_text(reference, question.code, kind="job")

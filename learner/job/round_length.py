@@ -45,8 +45,7 @@ class Length:
 
 def round_length(training: Training, records: int, sites: int) -> Length:
     """Compute a round's length for `sites` peers that have `records` training records together. The
-    job's `local_steps` and `batch_size` are lower bounds. Without `passes`, they are used
-    unchanged.
+    job's `local_steps` and `batch_size` are lower bounds.
     """
     if not training.passes:
         return Length(training.local_steps, training.batch_size)

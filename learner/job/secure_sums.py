@@ -24,11 +24,9 @@ MIN_MEMBERS = 3
 # Every member needs a link to every other member. Sixteen members behind one relay use 210 of the
 # relay's 256 connections.
 MAX_MEMBERS = 16
-# If a round draws this fraction of a member's records, training it again gives about the same
-# update. Sampling without replacement leaves (1 − fraction) of the variance of independent draws.
-# The exact value is a guess.
+# An update repeats if a round draws this fraction of a member's records, because sampling without
+# replacement leaves only (1 − fraction) of the variance of independent draws. The value is a guess.
 MAX_DRAWN_FRACTION = 0.8
-# The wire formats that a masked sum supports.
 WIRES = ("fp32", "bf16", "auto")
 KEY = "privacy.secure_aggregation"
 
@@ -52,8 +50,6 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     algorithm = job.algorithm
     gossip = job.gossip
     training = job.training
-    # Each conflict is (the key of the setting, the reason, the remedy). First, nothing may need a
-    # single member's model, because the members get only the sum.
     conflicts: list[tuple[str, str, str]] = []
     if not averages_updates(job.message_fields):
         reason = f"{algorithm.name} needs more than the mean of all models"
@@ -67,7 +63,6 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     if job.robust.active:
         reason = "a robust rule compares the members' own models, which no member gets"
         conflicts.append(("robust.rule", reason, "leave [robust] out"))
-    # All members must add up the same values at the same time.
     if gossip.topology != "complete":
         reason = "each member exchanges masked slices with every other one"
         conflicts.append(("gossip.topology", reason, 'set gossip.topology = "complete"'))
@@ -85,7 +80,6 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
     if training.delay:
         reason = "the steps of a round begin with the sum of the round before"
         conflicts.append(("training.delay", reason, "leave it out"))
-    # Repeated rounds must not reveal an update.
     if not training.shuffle and not job.trains_script:
         reason = "the same batches would give the same update twice, and two sums would reveal it"
         conflicts.append(("training.shuffle", reason, "leave it out"))
@@ -106,12 +100,8 @@ def check_secure_sums(job: Job, source: str) -> list[Problem]:
 
 
 def whole_rounds(job: Job, members: int) -> str:
-    """Name the setting that makes each round use all of a member's records without noise. Return ''
-    if the job shows no such setting.
-
-    Training such a round again gives about the same update. So two sums, with and without one
-    member, would reveal that member's update.
-    """
+    """Name the setting that makes each round use all of a member's records without noise, so that
+    its updates repeat. Return '' if the job shows no such setting."""
     training = job.training
     # With differential privacy there is noise. Of a script, the job does not show the records.
     if job.privacy.active or job.trains_script:
@@ -121,8 +111,7 @@ def whole_rounds(job: Job, members: int) -> str:
     # `passes` is the number of passes over the records in the whole run.
     if training.passes >= training.rounds:
         return "training.passes"
-    # Compare the records that all members draw in one round with `training.rows`, the job's number
-    # of records (0 if unknown). With `round_s`, the number of steps is not known.
+    # `training.rows` counts all members' records, or is 0. With `round_s`, the steps are not known.
     drawn = members * training.local_steps * training.batch_size
     return "training.batch_size" if 0 < training.rows <= drawn and not training.round_s else ""
 
@@ -148,7 +137,6 @@ def check_members(job: Job, members: int, source: str) -> list[Problem]:
         message = f"is for at most {MAX_MEMBERS} members, and {members} would train this job"
         hint = 'leave it out; privacy.mechanism = "records" protects any number'
         return [Problem(source, KEY, message, hint)]
-    # If each round uses all records, every sum must have all members.
     if job.peers_needed < members and (key := whole_rounds(job, members)):
         message = (
             f"with {key}, each round covers all records of a site, so the sums with and without a"

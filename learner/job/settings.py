@@ -334,22 +334,19 @@ class Job:
     statistics: Statistics = section(Statistics)
     experiment: Experiment = section(Experiment)
     plan: PlanSettings = section(PlanSettings)
-    # The keys that the file of a job for scripts has in [algorithm] (`learner.job.defaults`). None
-    # for other jobs, and for a posted job or its copy, which has all of them.
+    # The remaining fields record what the file of a script's job has left open.
+    # The keys that it has in [algorithm] (`learner.job.defaults`). None for other jobs, and for a
+    # posted job or its copy, which has all of them.
     algorithm_keys: tuple[str, ...] | None = found(None)
-    # Whether that file leaves the plan to gossipd as well.
     leaves_plan: bool = found(False)
-    # Whether that file names gossip.topology or gossip.degree, although with their default values.
+    # Whether it names gossip.topology or gossip.degree, although with their default values.
     names_graph: bool = found(False)
-    # Which keys of a run's length that file has (`learner.job.lengths`). None for other jobs, and
-    # for a posted job.
+    # Its keys of the run length (`learner.job.lengths`). None for other jobs, and for a posted job.
     length_keys: tuple[str, ...] | None = found(None)
 
     @property
     def has_statistics(self) -> bool:
-        """Whether the job asks for built-in statistics. Those that a script computes do not
-        count.
-        """
+        """Whether the job asks for built-in statistics, as opposed to a script's."""
         asked = self.statistics
         return asked.table_one or asked.curves or asked.regression != "none"
 
@@ -359,9 +356,7 @@ class Job:
         return not self.statistics.only
 
     def rests(self, round: int) -> bool:
-        """Whether round `round` only mixes, without training. A private job ends with
-        `privacy.settle` such rounds.
-        """
+        """Whether a round only mixes, as the last `privacy.settle` rounds of a private job do."""
         return self.privacy.active and round > self.training.rounds - self.privacy.settle
 
     def runs_ahead(self, round: int) -> bool:
@@ -371,7 +366,7 @@ class Job:
 
     @property
     def restarted_momentum(self) -> float:
-        """The local steps' momentum if it begins anew in each round; 0 if it is kept."""
+        """The momentum of the local steps if each round restarts it, as qg-dsgdm does; else 0."""
         return self.optimizer.momentum if self.algorithm.name == QUASI_GLOBAL else 0.0
 
     @property
@@ -408,7 +403,7 @@ class Job:
 
     @property
     def traits(self) -> Traits:
-        """The properties of the job's algorithm that are known without running it."""
+        """The traits of the job's algorithm."""
         return traits_of(self.algorithm.name, self.algorithm.traits)
 
     @property
@@ -478,8 +473,8 @@ class Job:
         return not model.base and (model.freezes or bool(model.personal) or self.trains_script)
 
     def frozen_by(self, version: int) -> Job:
-        """Return the job with this version of `model.freezing`. Only the old version, AS_RELEASED,
-        is written into the job, because the newest is the default.
+        """Return the job with this version of `model.freezing`. Only AS_RELEASED, the rule of
+        gossipd 0.1, is written into the job, because the newest is the default.
         """
         if version != AS_RELEASED or not self.depends_on_freezing:
             return self
@@ -495,8 +490,8 @@ class Job:
         return hashlib.sha256(self.to_json().encode()).hexdigest()[:16]
 
     def is_same_training(self, other: Job) -> bool:
-        """Whether the jobs are one training, so that the later one continues the earlier: they
-        differ only in how long they train, how often they evaluate or save, or their names."""
+        """Whether the later job can continue the earlier one. They may differ only in settings that
+        are marked `continues`, such as the name or the number of rounds."""
         own_table, others = (
             table_without(job, lambda entry, _: entry.continues) for job in (self, other)
         )

@@ -42,17 +42,14 @@ def are_announced(job: Job) -> bool:
     """Whether each peer tells all members how many training records it has. That also tells how
     many peers train."""
     optimizer = job.optimizer
-    # These three settings depend on the number of all records or of all peers. A script does not
-    # use them. A private job keeps its sizes secret in any case.
+    # These three settings depend on the number of all records or of all peers.
     is_needed = bool(optimizer.penalty or job.training.passes) or optimizer.scaling != "none"
     follows_total = is_needed and not job.trains_script
     return (weighs_records(job) or follows_total) and not job.privacy.active
 
 
 def are_recorded_exactly(job: Job) -> bool:
-    """Whether a peer's statement about a run has its exact numbers of records. Otherwise they are
-    rounded with `about`.
-    """
+    """Whether a peer's statement about a run has exact numbers of records, and not rounded ones."""
     return weighs_records(job) or bool(job.study.sites)
 
 
@@ -121,9 +118,9 @@ def weights_by_masses(
 ) -> tuple[dict[Peer, float], float]:
     """Compute one exchange of the merge: return a peer's weights, and its new mass.
 
-    Each peer begins with its size as its mass. As in push-sum, the graph's weights `row` average
-    both the masses, and the models times their masses. So a graph that gives all peers the exact
-    mean also gives them the exact weighted mean.
+    Each peer begins with its size as its mass m. As in push-sum, the graph's weights w (`row`) give
+    the new mass Σ w_j m_j, and the new model Σ w_j m_j x_j / Σ w_j m_j. So a graph that gives all
+    peers the exact mean also gives them the exact weighted mean.
     """
     parts = {peer: weight * masses[peer] for peer, weight in row.items()}
     mass = max(0.0, 1 - math.fsum(row.values())) * own + math.fsum(parts.values())

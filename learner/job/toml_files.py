@@ -103,8 +103,8 @@ def parse_toml(text: str, *, source: str) -> dict[str, Any]:
 
 def _excess(text: str) -> tuple[str, str] | None:
     """If a text exceeds a limit, return the message and the remedy; otherwise None."""
-    # Replace each string and comment by "_", so that only the characters of the syntax are counted.
-    # Then count the values by their = or comma.
+    # Replace each string and comment by "_", so that only the syntax is counted. Each value has an
+    # equals sign or a comma.
     bare, replaced_count = QUOTED.subn("_", text, count=2 * MAX_VALUES)
     if replaced_count == 2 * MAX_VALUES or sum(map(bare.count, "=,")) > MAX_VALUES:
         return f"has more than {MAX_VALUES:,} values, which is the limit", CHECK_FILE
@@ -123,13 +123,10 @@ def _excess(text: str) -> tuple[str, str] | None:
 
 
 def _problem(text: str, error: str, source: str) -> Problem:
-    """Turn tomllib's error into a Problem. For a known kind of mistake, say what to write
-    instead.
-    """
-    # Find the line that the error names. `number` counts from 1, and is 0 if it names none.
+    """Turn tomllib's error into a Problem, with a remedy for known kinds of mistakes."""
     match = LINE.search(error)
     lines = text.split("\n", int(match[1])) if match else []
-    number = min(int(match[1]), len(lines)) if match else 0
+    number = min(int(match[1]), len(lines)) if match else 0  # of the error's line, from 1
     line = lines[number - 1] if number else ""
     if entry := ENTRY.fullmatch(line):
         # The full key begins with the nearest section header above that line, if there is one.

@@ -3,15 +3,15 @@
 fp32 sends exact values, int8 rounds them to 8 bits, and sparse sends only the largest changes. The
 first row that fits counts:
 
-| a whole model takes, over the slowest line | and | wire |
+| a whole model's time on the slowest line | further condition | wire |
 |---|---|---|
-| an unknown time | | int8 |
+| unknown | | int8 |
 | less than FAST_S | | fp32 |
 | SLOW_S or more | 20 or more local steps, and data that the job says are similar | sparse |
-| another time | | int8 |
+| any other | | int8 |
 
-docs/measurements/speed.md has the figures behind it: int8 costs no accuracy, and sparse half a
-point with similar data. A format that does not go with the job's other settings is never taken.
+int8 costs no accuracy, and sparse half a percentage point with similar data
+(docs/measurements/speed.md). A format that conflicts with the job's other settings is never taken.
 """
 
 from __future__ import annotations
@@ -73,9 +73,7 @@ def _allows(job: Job, wire: str) -> bool:
 
 
 def _has_similar_data(job: Job) -> bool:
-    """Whether the job's partition gives all peers similar data. If each peer has its own data, that
-    is unknown, and the answer is False.
-    """
+    """Whether the job's partition is known to give all peers similar data."""
     partition = job.partition
     source = job.data.source
     if source == OWN or is_local(source) or job.trains_script:

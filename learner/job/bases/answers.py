@@ -27,11 +27,11 @@ def pinned(question: PinBase) -> dict[str, Any]:
 
 
 def download(question: DownloadBase) -> None:
-    """Download a pinned base. Raises OSError, or LearnerError (model) with only the cause, because
-    the daemon adds its own advice."""
+    """Download a pinned base. Raises OSError, LearnerError (model)."""
     try:
         take(Path(question.bases_dir), Base.read(question.pinned), may_download=True, say=_say)
     except BaseError as error:
+        # Give only the cause, because the daemon adds its own advice.
         raise LearnerError("model", str(error.__cause__ or error)) from None
 
 

@@ -59,7 +59,6 @@ def check_use(model: dict[str, Any], data: dict[str, Any], source: str) -> list[
     if model["pinned"].get("gated") and model["trained"] == "all":
         message = "would send all weights of a gated base to other members"
         problems.append(Problem(source, "model.trained", message, 'write "adapters" or "head"'))
-    # The base reads either pictures or texts, and a table must have a column of that kind.
     kind = model["pinned"].get("kind")
     base = model["pinned"].get("name")
     columns = [column for column in data["columns"].values() if isinstance(column, dict)]
@@ -83,7 +82,6 @@ def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
     `model` and `data` are sections of a job.
     """
     problems = []
-    # The settings that are two numbers: (the value, what it must be, an example).
     pairs = {
         "data.image_window": (data.image_window, "a centre and a width above 0", "[40, 400]"),
         "data.image_brightness": (
@@ -95,10 +93,9 @@ def check_pictures(model: Any, data: Any, source: str) -> list[Problem]:
     for key, (pair, what, example) in pairs.items():
         if pair and not (len(pair) == 2 and all(map(math.isfinite, pair)) and pair[1] > 0):
             problems.append(Problem(source, key, f"must be {what}", f"such as {example}"))
-    # A table's column of pictures needs a recent preparation, and a frozen base for pictures.
     columns = [column for column in data.columns.values() if isinstance(column, dict)]
     has_column = any(column.get("kind") == "picture" for column in columns)
-    if (has_column or data.image_brightness) and data.preparation < WHOLE:
+    if (has_column or data.image_brightness) and data.preparation < WHOLE:  # a version number
         what = "a column of pictures" if has_column else "data.image_brightness"
         problems.append(Problem(source, "data.preparation", f"must be {WHOLE} for {what}"))
     if has_column and (not model.base or model.pinned.get("kind") == TEXTS):

@@ -24,7 +24,7 @@ from gossipd.system.private import make_private_folder
 
 FEATURES = "features"
 FEATURES_NAME = "[0-9a-f]{64}(-[0-9a-f]{32})?"  # matches the names that `folder_for` gives
-UNUSED_S = 30 * 86_400  # a folder that is unused for 30 days is deleted
+UNUSED_S = 30 * 86_400
 
 
 def folder_for(bases_dir: Path, base: Base, *, code: str, attached: str, source: str) -> Path:
@@ -41,9 +41,7 @@ def folder_for(bases_dir: Path, base: Base, *, code: str, attached: str, source:
 
 
 def keep(folder: Path) -> None:
-    """Create the folder, readable only by its owner, if it does not exist. Then update its
-    modification time, so that `delete_unused` keeps it. Raises OSError.
-    """
+    """Create the folder if needed, and mark it as used for `delete_unused`. Raises OSError."""
     if not folder.is_dir():
         make_private_folder(folder.parent)
         make_private_folder(folder)

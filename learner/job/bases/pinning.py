@@ -39,6 +39,8 @@ def located(table: dict[str, Any], folder: Path) -> dict[str, Any]:
     if not (written := written_base(table)):
         return table
     pinned = table["model"].get("pinned")
+    # A name such as timm/resnet18 may be on the hub or a folder. An existing folder wins, unless
+    # the pin came from the hub.
     is_of_hub = isinstance(pinned, dict) and "revision" in pinned
     if is_folder(written) or (not is_of_hub and os.path.isdir(folder / written)):
         written = os.path.abspath(folder / os.path.expanduser(written))
@@ -76,9 +78,10 @@ def _copy_files(base: Base, folder: Path, bases_dir: Path | None) -> None:
             f"{folder / wrong[0].name} is not the file that the job pins; if you want the folder as"
             f" it is now, {ANEW}"
         )
+    # An unreadable folder is no error if the base is stored already.
     try:
         if bases_dir is None:
-            find(base, [folder])
+            find(base, [folder])  # copies it to the user's cache
         else:
             take(bases_dir, base, [folder])
     except BaseError as error:

@@ -44,9 +44,9 @@ _WORDS = {int: "a whole number", float: "a number", list: "a list of numbers"}
 
 
 def check_info(info: object, known: Mapping[str, Parameters], where: str) -> list[str]:
-    """The mistakes in `{"name": …, "parameters": {…}}`, one text each.
+    """List the mistakes in `info`, each as a text that begins with the setting's name `where`.
 
-    `known` is AGGREGATORS or PRE_AGGREGATORS. Each text begins with `where`, the setting's name.
+    `known` has the allowed names with their parameters, as AGGREGATORS does.
     """
     if not isinstance(info, Mapping):
         return [f'{where}: must be a table like {{"name": "{next(iter(known))}"}}, not {info!r}']

@@ -63,7 +63,7 @@ def is_from_outside(name: str) -> bool:
 
 
 def why_cannot_act(text: str, *, trains_script: bool) -> str:
-    """Say why the attack in `text` would change nothing in a job; '' if it would."""
+    """Say why the attack in `text` cannot have any effect in a job, or return ''."""
     if trains_script and text.partition(":")[0].strip() == LABEL_FLIPPING:
         return (
             f"{LABEL_FLIPPING} cannot reach a script's labels. Take another attack, or let the"

@@ -20,7 +20,7 @@ def advice(liars: int, degree: int) -> str:
     """A warning if `degree` neighbours are too few for `liars`, else ''."""
     if liars <= tolerated(degree):
         return ""
-    # The smallest sufficient degree, rounded up to an even number, as an expander graph needs.
+    # The smallest degree that tolerates them is 3 × liars + 1. An expander needs an even one.
     wanted = 3 * liars + 1 + (3 * liars + 1) % 2
     raise_degree = f"raise gossip.degree to {wanted} or " if wanted <= MAX_DEGREE else ""
     return (

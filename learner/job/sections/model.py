@@ -11,8 +11,8 @@ from learner.schema import Problem, setting
 NETWORKS = ("linear", "mlp", "table", "cnn", "convnet")
 MODELS = (*NETWORKS, "values", "script")
 # The versions of `model.freezing`.
-AS_RELEASED = 1
-BY_OUTPUTS = 2
+AS_RELEASED = 1  # as in gossipd 0.1: the head is the layer that was assigned last
+BY_OUTPUTS = 2  # the head is the layer that gives the outputs
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,16 +100,17 @@ class Model:
 
     @property
     def freezes_as_released(self) -> bool:
-        """Whether head and body are told apart as in earlier releases, which had no bases."""
+        """Whether head and body are told apart as in gossipd 0.1, which had no bases."""
         return self.freezing == AS_RELEASED and not self.base
 
     @property
     def tunes_base(self) -> bool:
-        """Whether the base is a part of the network, which then takes its prepared inputs."""
+        """Whether the base is fine-tuned. The network then contains it, and takes pictures or texts
+        in place of features."""
         return bool(self.base) and self.trained != "head"
 
     def random_body(self, evidence: str = "") -> str:
-        """The refusal of a model whose frozen weights are random."""
+        """Return the error text for a model whose frozen weights are random."""
         return (
             f'model.trained = "{self.trained}" leaves the body of {self.name} frozen, but its'
             f" weights are random, not pretrained{evidence}. Name a pretrained model in model.base,"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from learner.schema import setting
 
 PLANS_SINCE = 22  # the protocol version
-DAMPING_SINCE = 23  # the version with scaled steps, and with today's compressed messages
+DAMPING_SINCE = 23  # the version with `learner.job.damping`, and today's compressed messages
 MAX_BITS = 8.0
 MAX_FIXED_ROUNDS = 100
 

@@ -9,7 +9,7 @@ from typing import Any
 from learner.job.sections.study import STUDIES_SINCE
 from learner.schema import setting
 
-QUESTIONS_SINCE = 20  # the protocol version
+QUESTIONS_SINCE = 20  # the protocol version that added `compare` and the settings after it
 _setting = partial(setting, since=STUDIES_SINCE)
 
 

@@ -64,8 +64,8 @@ class Study:
         return self.sites if self.closed else ()
 
     def recipients_beyond(self, before: Sequence[str]) -> str:
-        """Name the recipients that an earlier job's `recipients` lack; '' if there are none."""
-        if not before:
+        """Name the recipients that are new since an earlier job's, `before`; '' if none are."""
+        if not before:  # the earlier job was open to all members
             return ""
         if not self.closed:
             return "any member of the network"
@@ -73,7 +73,7 @@ class Study:
 
 
 def site_name(text: str) -> str:
-    """A site's name as somebody typed it, in the form in which names are compared."""
+    """Normalize the spaces and accents of a typed site name, so that names can be compared."""
     return unicodedata.normalize("NFC", " ".join(text.split()))
 
 
@@ -99,13 +99,13 @@ def why_no_sites(names: Sequence[str]) -> str:
 
 
 def check_study(study: Study, source: str) -> list[Problem]:
-    """Every mistake in the section. Terminals show its texts, and would execute control
-    characters; only the purpose may have several lines."""
+    """List every mistake in the section."""
     problems = []
     for key, most in MAX_TEXTS.items():
         text: str = getattr(study, key)
         if len(text) > most:
             problems.append(Problem(source, f"study.{key}", f"has more than {most} characters"))
+        # A terminal that shows these texts would execute control characters.
         if not (text.replace("\n", "") if key == "purpose" else text).isprintable():
             message = "must be printable: no control characters"
             problems.append(Problem(source, f"study.{key}", message))
