@@ -34,8 +34,8 @@ ZEROS.flags.writeable = False
 class Block:
     """Where a block is."""
 
-    index: int
-    tensor: int
+    index: int  # among all blocks
+    tensor: int  # the index of its tensor
     part: slice  # of the vector
 
     @property
@@ -64,22 +64,25 @@ class Blocks:
         return iter(self._blocks)
 
     def map(self, work: Callable[[Block], T]) -> list[T]:
-        """Return each block's result, in order."""
+        """Run `work` on each block, with the chunks in parallel. Return the results in order."""
         by_chunk = in_threads(lambda chunk: [work(block) for block in chunk], self.chunks)
         return list(chain.from_iterable(by_chunk))
 
     def by_tensor(self, operation: numpy.ufunc, results: Any) -> NDArray[numpy.float64]:
-        """Reduce [blocks, …] to [tensors, …]."""
+        """Combine the results of each tensor's blocks, from [blocks, …] to [tensors, …]."""
         return operation.reduceat(numpy.array(results, numpy.float64), self._firsts)
 
     def array(self, row: Tensor) -> NDArray[Any]:
-        """Return a view of the whole vector, [1, w]. Raises LearnerError for another shape."""
+        """View the whole vector, [1, w], as an array [w]. Raises LearnerError for another shape."""
         if row.shape != (1, self.sizes.sum()):
             raise LearnerError("checkpoint", ANOTHER_MODEL)
         return _as_array(row)
 
     def views(self, *rows: Tensor) -> list[NDArray[Any]]:
-        """Return each block's view of tensors [1, k] that together make the vector."""
+        """Return one array for each block, as a view of `rows`.
+
+        `rows` are consecutive sections [1, k] of the vector, and each ends where a block does.
+        """
         views = []
         start = 0
         for values in map(_as_array, rows):
@@ -89,8 +92,11 @@ class Blocks:
         return views
 
     def sample(self, count: int, size: int) -> list[Block]:
-        """Return the first `size` values of `count` evenly spaced blocks, or all blocks of a vector
-        that is no longer than that."""
+        """Sample up to count × size values, or all of a shorter vector.
+
+        `count` points are spread evenly over the vector. A block that has k of them is shortened to
+        its first k × size values, and the other blocks are left out.
+        """
         if (values := self.sizes.sum()) <= count * size:
             return self._blocks
         indices = self.starts.searchsorted(numpy.arange(count) * values // count, "right") - 1
@@ -114,7 +120,7 @@ def _as_array(row: Tensor) -> NDArray[Any]:
 
 
 def in_threads(work: Callable[..., T], *arguments: Sequence[Any]) -> list[T]:
-    """Like `map`, with as many threads as PyTorch has. None is left when it returns."""
+    """Like `map`, with as many threads as PyTorch has. The threads end before it returns."""
     threads = min(torch.get_num_threads(), len(arguments[0]))
     if threads <= 1:
         return list(map(work, *arguments))

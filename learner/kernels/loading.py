@@ -24,6 +24,8 @@ def load() -> Any:
 
 
 class _OnFirstUse:
+    """Stands in for the module `loops`. It keeps each attribute, so only its first use is slow."""
+
     def __getattr__(self, name: str) -> Any:
         value = vars(self)[name] = getattr(load(), name)
         return value

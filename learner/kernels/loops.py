@@ -1,7 +1,10 @@
 """The kernels. All arithmetic is float32, and the arrays of a call belong to the same block.
 
-They share one file with their constants, because numba's cache notices changes of this file only.
-`tests/learner/kernels/reference.py` says the same in NumPy.
+Read two modules first. `learner.exchange.level_code` explains levels, quads, escapes and ZEROED,
+and `learner.algorithms.joint` the arithmetic of the last section.
+
+The kernels share one file with their constants, because numba's cache notices changes of this file
+only. `tests/learner/kernels/reference.py` says the same in NumPy.
 """
 
 from __future__ import annotations
@@ -15,17 +18,18 @@ from numpy import float32, int8, int32, uint8, uint16, uint32, uint64
 from learner.kernels.blocks import Bytes, Floats, Halves, Levels
 from learner.kernels.compiling import inner, kernel
 
-FloatsOut = Floats
+FloatsOut = Floats  # a kernel may write only into arrays whose type ends in Out
 HalvesOut = Halves
 
 ZERO = float32(0)
-LANES = 256  # a sum has so many partial sums, whatever the width of the processor's vectors
+# Value i goes into the partial sum i % LANES. So a loop can use vector instructions of any width,
+# and still adds in the same order.
+LANES = 256
 
-# The code of `learner.exchange.level_code`, which explains levels, quads and escapes.
 MAX_LEVEL = 127
 ZEROED = -128
 ESCAPE = 2
-WORD_LEVELS = 32  # in the 64 bits that are searched for escapes at once
+WORD_LEVELS = 32  # in a *word*: 64 bits of quads, which are searched for escapes at once
 
 
 @inner
@@ -102,8 +106,11 @@ def bounds_of(weights: Floats, start: Floats) -> tuple[float32, float32, bool]:
 def quantize(
     values: Floats, weights: Floats, inverse_step: float, round_up: Floats
 ) -> tuple[Levels, float, float]:
-    """Return the levels, padded to whole words, with Σ level · value and Σ level². A value other
-    than zero gets the level ZEROED if its weight is zero."""
+    """Return the levels of `values`, padded to whole words, with Σ level · value and Σ level².
+
+    A magnitude is rounded up if its fraction of a step is at least round_up[i]. A value other than
+    zero gets the level ZEROED if its weight is zero.
+    """
     levels = numpy.zeros(len(values) + -len(values) % WORD_LEVELS, int8)
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
@@ -130,7 +137,8 @@ def _escapes_in(word: Any) -> Any:
 
 @inner
 def _first_place(escapes: Any, word: int) -> Any:
-    """Return the index of a word's first escaped level. Numba would test a signed one for < 0."""
+    """Return the index of a word's first escaped level. It is unsigned, which spares numba the test
+    for a negative index."""
     return uint64(WORD_LEVELS * word) + (trailing_zeros(escapes) >> uint64(1))
 
 
@@ -141,7 +149,7 @@ def count_escapes(quads: Bytes) -> int:
     for word in quads.view(uint64):
         escapes = _escapes_in(word)
         while escapes:
-            escapes &= escapes - uint64(1)
+            escapes &= escapes - uint64(1)  # clears the lowest set bit
             count += 1
     return count
 
@@ -151,7 +159,7 @@ def pack(levels: Levels) -> tuple[Bytes, Levels]:
     """Return the quads and the escaped levels."""
     pairs = numpy.empty(len(levels), uint8)
     for i in range(len(levels)):
-        pairs[i] = levels[i] & 3 if uint8(levels[i] + 1) <= 2 else ESCAPE
+        pairs[i] = levels[i] & 3 if uint8(levels[i] + 1) <= 2 else ESCAPE  # −1, 0 and 1 fit
     fours = pairs.view(uint32)
     quads = numpy.empty(len(fours), uint8)
     for i in range(len(fours)):
@@ -239,13 +247,14 @@ def _reference(start: Any, momentum: Any, beta: float) -> Any:
 
 @inner
 def _change(weight: Any, remainder: Any, reference: Any) -> Any:
-    """Return weight + remainder − reference. A zero, perhaps pruned, gets no remainder."""
+    """Return weight + remainder − reference. A weight of zero may be pruned, so it gets no
+    remainder."""
     return (weight + remainder if weight != ZERO else ZERO) - reference
 
 
 @kernel
 def reference_of(start: Floats, momentum: Halves, beta: float) -> Floats:
-    """Return the reference."""
+    """Return the reference r: the joint weights `start`, plus the lookahead."""
     reference = numpy.empty(len(start), float32)
     for i in range(len(start)):
         reference[i] = _reference(start[i], momentum[i], beta)
@@ -265,7 +274,7 @@ def change_of(
 
 @kernel
 def keep_change(weights: Floats, remainder: FloatsOut, reference: Floats) -> None:
-    """Overwrite the remainder with that change."""
+    """Like `change_of`, but from a computed reference, and written over the remainder."""
     for i in range(len(weights)):
         remainder[i] = _change(weights[i], remainder[i], reference[i])
 
@@ -305,8 +314,11 @@ def correct(
     kept: float,
     cap: float,
 ) -> tuple[float, float, float]:
-    """Compute c ← kept · c − share · tracker + mean tracker, and limit it to cap · |gradient| in
-    `capped`, unless `cap` is 0. Return ⟨next c, last c⟩, ‖next c‖² and ‖last c‖²."""
+    """Update the correction: c ← kept · c − share · tracker + mean_tracker.
+
+    `capped` gets c, limited to ± cap · |gradient| unless `cap` is 0.
+    Returns ⟨new c, old c⟩, ‖new c‖² and ‖old c‖².
+    """
     products = numpy.zeros(LANES, float32)
     squares = numpy.zeros(LANES, float32)
     last_squares = numpy.zeros(LANES, float32)
