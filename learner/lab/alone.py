@@ -58,9 +58,7 @@ def report(job: Job, parts: list[int], data_dir: str) -> dict[str, object]:
 
 
 def alone(job: Job, dataset: Dataset, part: int) -> float:
-    """Train on one part without neighbours, and return the held-out accuracy; NaN if the task has
-    none.
-    """
+    """Train on one part alone, and return the held-out accuracy; NaN if the task has none."""
     algorithm = build(one_peer(job, dataset, part), job)
     for round in range(1, job.training.rounds + 1):
         algorithm.trainer.begin(round, rests=job.rests(round))

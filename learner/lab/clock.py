@@ -67,10 +67,10 @@ class Asynchronous:
         """`parts`: each peer's training samples, indices int64. `work`: the duration of each peer's
         local work; default 1."""
         self.dataset = dataset
-        self._weights = weights  # the mixing matrices
+        self._weights = weights
         trainers = many_peers(job, dataset, parts, singly=True, device=device)
         self.peers = [algorithms.build(trainer, job) for trainer in trainers]
-        self._sites = Sites(job, parts)  # the peers' numbers of records
+        self._sites = Sites(job, parts)
         self._sites.add(range(len(parts)), weights)
         self._mixers = [Mixer(algorithm, algorithm.message_values) for algorithm in self.peers]
         self._work = list(work) or [1.0] * len(parts)
@@ -82,8 +82,6 @@ class Asynchronous:
         self._pending: list[dict[int, Adjustment]] = [{} for _ in parts]
         self.completed = [0] * len(parts)  # the rounds that each peer has completed
         self.losses: list[float | None] = [None] * len(parts)
-        # If the caller sets `keeps_local`, `local` has a copy of the models after each unit of
-        # time.
         self.keeps_local = False
         self.local: Tensor | None = None
         # For each peer, the mean age of the adjustments that it has last added, in its own rounds.
@@ -131,7 +129,8 @@ class Asynchronous:
             time, peer = heapq.heappop(self._queue)
             self._complete_round(peer)
             heapq.heappush(self._queue, (time + self._work[peer], peer))
-        # There is no common moment before the exchange, so the current models stand in for it.
+        # `local` is meant for the models before the exchange, but async peers have no such common
+        # moment.
         self.local = self.x.clone() if self.keeps_local else None
 
     def finish(self) -> bool:
@@ -167,12 +166,9 @@ class Asynchronous:
             self.losses[peer] = float(progress.losses[0])
 
     def _exchange(self, peer: int, number: int) -> None:
-        """Exchange a peer's new message with each neighbour, unless an adjustment from their last
-        exchange is still pending. `number` is the peer's round.
-        """
+        """Exchange a peer's new message with its neighbours. `number` is the peer's round."""
         rows = self._weights.at(number).rows  # rows[receiver][sender] is a mixing weight
         for other, weight in rows[peer].items():
-            # Skip a neighbour that has no message yet, or whose adjustment this peer has not added.
             if other not in self._offered or other in self._pending[peer]:
                 continue
             reverse_weight = rows[other].get(peer)
@@ -187,7 +183,6 @@ class Asynchronous:
                 self._give_adjustment(other, peer, min(weight / ratio, reverse_weight))
 
     def _give_adjustment(self, peer: int, other: int, weight: float) -> None:
-        """Store an adjustment for `peer`, from the newest messages of `peer` and `other`."""
         self._pending[peer][other] = Adjustment(
             self._offered[peer], self._offered[other], weight, self.completed[peer]
         )

@@ -81,7 +81,6 @@ class _Comparison:
         try:
             outcome = self._run(way, job)
         except CannotPool as error:
-            # The script's data cannot be pooled. Only this way fails.
             return Result(way, job.seed, failure=str(error))
         if not outcome.metrics and not outcome.error:
             raise LearnerError("script", "\n".join([NO_METRICS, *outcome.notes]))
@@ -113,9 +112,7 @@ class _Comparison:
         )
 
     def _run(self, way: str, job: Job, *, is_probe: bool = False) -> ScriptOutcome:
-        """Run the script in one way, and report the progress as a fraction of the rounds. The
-        progress is None while that fraction is unknown, and during a probe.
-        """
+        """Run the script in one way, and report the progress: a fraction, or None if unknown."""
         rounds = 0
 
         def on_begin(decided: Job) -> None:
@@ -154,7 +151,6 @@ class _Comparison:
         """
         job = self._job
         owners = job.partition.parts
-        # No plan is made if the job fixes its own exchange, cannot have a plan, or has one owner.
         if not (job.leaves_plan or job.plan.auto) or not may_have_plan(job) or owners == 1:
             return job
         training = self._first_job.training
@@ -169,9 +165,8 @@ class _Comparison:
         compressed_job = replace(short, plan=PlanSettings(bits=ENOUGH_BITS))
         compressed = self._run("gossipd", compressed_job, is_probe=True)
 
-        # Describe the model and one owner to the planner. All owners are taken to be equal. An
-        # owner's uplink is divided among those to whom it sends: all others if the owners keep one
-        # joint model, and otherwise its neighbours.
+        # All owners are taken to be equal. An owner's uplink is divided among those to whom it
+        # sends: all others if the owners keep one joint model, and otherwise its neighbours.
         is_joint = has_joint_model(job, owners)
         sent_messages = whole.bytes_sent / whole.message_bytes
         neighbours = max(1.0, sent_messages / whole.rounds[-1].round)
@@ -213,9 +208,7 @@ class _Comparison:
 
 
 def _as_fixed(plan: Plan) -> PlanSettings:
-    """Convert the planner's result to a job's section [plan]. The owners are equal, so the first
-    owner's bits apply to all.
-    """
+    """Convert a plan for equal owners to a job's section [plan]."""
     bits = plan.bits[0] if plan.bits else 0.0
     return PlanSettings(bits=bits, rounds=plan.rounds, overlap=plan.overlap)
 

@@ -97,7 +97,7 @@ class Conditions:
                 yield f"cuts: there is no peer {min(unknown)}: peers go from 0 to {count - 1}"
 
     def _impossible_churn(self, count: int) -> Iterator[str]:
-        """Check the form of `joins`, `leaves` and `absent`. Stops at the first mistake."""
+        """Yield only the first mistake, because each check relies on those before it."""
         events: list[Event] = [("joins", event) for event in self.joins]
         events += [("leaves", event) for event in self.leaves]
         if any(len(event) != 2 or event[0] < 1 for _, event in events):
@@ -113,9 +113,6 @@ class Conditions:
         yield from self._impossible_order(events, count)
 
     def _impossible_order(self, events: list[Event], count: int) -> Iterator[str]:
-        """Replay the joins and leaves in order. Only an absent peer can join, only a present peer
-        can leave, and at least one peer must always be present.
-        """
         present = set(range(count)) - set(self.absent)
         if not present:
             yield "absent: at least one peer must be present at the start"
@@ -180,22 +177,19 @@ class Faults:
     def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:
         """Draw the transfers of a round that fail, as (receiver, sender)."""
         conditions = self._conditions
-        # A transfer crosses a cut if exactly one of its two peers is cut off (`apart`).
         missing: set[tuple[int, int]] = set()
+        # A transfer crosses a cut if exactly one of its two peers is cut off (`apart`).
         for first, last, *apart in conditions.cuts:
             if first <= round <= last:
                 missing |= {pair for pair in _pairs(weights) if len({*apart} & {*pair}) == 1}
-        # A late peer neither sends nor receives.
         if late := self.late():
             missing |= {pair for pair in _pairs(weights) if not late.isdisjoint(pair)}
-        # One draw for each pair of neighbours: both directions fail together.
-        if conditions.loss:
+        if conditions.loss:  # both directions fail together
             links = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
             lost = self._toss(conditions.loss, len(links)).tolist()
             for (first_peer, second_peer), fails in zip(links, lost, strict=True):
                 if fails:
                     missing |= {(first_peer, second_peer), (second_peer, first_peer)}
-        # One draw for each direction.
         if conditions.one_way_loss:
             links = sorted(_pairs(weights))
             lost = self._toss(conditions.one_way_loss, len(links)).tolist()

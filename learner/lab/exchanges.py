@@ -74,8 +74,8 @@ class _Peer:
         self.exchange.joint.take_state(TakeJointState(agreement.digest, share), state)
 
     def served(self) -> memoryview:
-        """Return the bytes for a receiver. With top-k that is the whole copy, which also suits a
-        receiver that has missed changes."""
+        """Return the bytes for a receiver. With top-k that is the whole public copy, so that a
+        receiver that has missed changes needs no repair."""
         gossip = self.exchange.gossip
         return (
             gossip.own()[1].numpy().data.cast("B") if isinstance(gossip, Copies) else self.message
@@ -124,7 +124,6 @@ class RealExchanges(Lockstep):
             other.history.on_restarted(self._peers[peer].name)
 
     def _train_turn(self, peer: _Peer) -> None:
-        """Let a peer take its steps."""
         self._sites.tell(peer.algorithm.trainer)
         command = RunLocal(self.round, rests=self._job.rests(self.round), turn=peer.turn)
         message = take_steps(command, peer.algorithm, peer.exchange)
@@ -168,13 +167,15 @@ class RealExchanges(Lockstep):
             peer.decision = replace(decision, form=form)
 
     def _transfers(self, due: Sequence[_Peer], graph: Round) -> Round:
-        """Return the graph of the messages that arrive and fit, and count the bytes."""
+        """Return the graph of the messages that arrive in a form that their receiver can mix.
+        Counts the sent bytes."""
         graph = Round(list(graph.rows), list(graph.own))
         side_of = {
             number: side for side in map(set, self._faults.sides(self.round)) for number in side
         }
         for peer in due:
-            if peer.decision.partners is not None:  # `Decision.row` gives them their weights
+            # A plan's partners replace the graph's. `Decision.row` later gives them their weights.
+            if peer.decision.partners is not None:
                 graph.own[peer.number] = 1.0
                 graph.rows[peer.number] = dict.fromkeys(map(int, peer.decision.partners), 0.0)
             receivers = side_of[peer.number] & graph.rows[peer.number].keys()

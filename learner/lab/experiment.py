@@ -116,11 +116,9 @@ def load(path: Path) -> Experiment:
     toml = read_table(path)
     job_file = toml.get("job_file")
     overrides = toml.get("job", {})
-    # If [job] names a base in a local folder, make that path absolute.
     if isinstance(overrides, dict) and written_base(overrides):
         overrides = located(overrides, path.parent)
         toml = {**toml, "job": overrides}
-    # The experiment names a job file. The keys of its own [job] override those of that file.
     if isinstance(job_file, str) and job_file and isinstance(overrides, dict):
         job_from_file = read_table(path.parent / job_file)
         job_from_file = _unpinned(job_from_file) if written_base(overrides) else job_from_file
@@ -151,8 +149,6 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
     seed_overrides = [{"seed": seed} for seed in experiment.seeds] or [{}]
     for point, kind, seed_override in itertools.product(points, experiment.kinds, seed_overrides):
         where = f"{source} at {point}" if point else source
-        # Start from the experiment's own settings, and write the point's values and the seed into
-        # them. A key of the grid belongs to the job unless it begins with "liars." or "script.".
         toml = {
             "job": experiment.job,
             "liars": as_table(experiment.liars),
@@ -171,7 +167,6 @@ def specs(experiment: Experiment, *, data_dir: str = "", source: str = "experime
             if base_name not in pins:
                 pins[base_name] = job_from_table(toml["job"], source=where).model.pinned
             toml = _with_value(toml, "job.model.pinned", pins[base_name], where)
-        # Check the completed settings, and build the run.
         job = job_from_table(toml["job"], source=where)
         liars = parse(Liars, toml["liars"], source=where)
         script = _script_of(script_settings, experiment, job, liars, where)
@@ -191,7 +186,6 @@ def _script_of(
             hint = 'write script = "train.py" at the top of the experiment'
             raise SchemaError([Problem(source, "script.file", "is missing", hint)])
         return None
-    # `open_keys` are the keys of [algorithm] that the job leaves for gossipd to choose.
     script = Script(
         settings.file, settings.arguments, settings.config, experiment.directory, open_keys(job)
     )
@@ -230,8 +224,7 @@ def outcomes(
     this process, and only then is `on_round` called after each round. Raises LearnerError for a job
     that cannot run.
     """
-    # Runs end in any order. An outcome waits here, under the run's index, until all earlier
-    # outcomes have been yielded.
+    # Runs end in any order. An outcome waits here until all earlier ones have been yielded.
     ended: dict[int, Outcome] = {}
     runs = [functools.partial(run_spec, spec, threads=threads, device=device) for spec in todo]
     next_number = 0
@@ -315,7 +308,6 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
     for spec, outcome in results:
         key = json.dumps([spec.point, spec.kind], sort_keys=True)
         groups.setdefault(key, []).append((spec, outcome))
-    # Lines compete with each other if they are equal without the keys in `best_of`.
     best: dict[str, Line] = {}
     for group in groups.values():
         line = _line(group)
@@ -333,16 +325,13 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
 
 
 def _line_score(line: Line) -> float:
-    """Score a line, so that higher is better. The score is the accuracy, or the negative test loss
-    for a regression, which has no accuracy.
-    """
+    """Score a line, so that higher is better."""
     if math.isnan(line.test_loss):  # every run diverged, or a script gives no loss
         return line.metrics.get("accuracy", -math.inf)
     return -line.test_loss if math.isnan(line.accuracy) else line.accuracy
 
 
 def _line(group: list[tuple[Spec, Outcome]]) -> Line:
-    """Summarize the runs of one point and one kind, which differ only in their seeds."""
     spec = group[0][0]
     # An outcome with an `error` is a run that diverged.
     accuracies = [0.0 if outcome.error else outcome.accuracy for _, outcome in group]
@@ -366,7 +355,6 @@ def _line(group: list[tuple[Spec, Outcome]]) -> Line:
         models_sent=max(outcome.models_sent for _, outcome in group),
         seconds=statistics.fmean(outcome.seconds for _, outcome in group),
         diverged=sum(bool(outcome.error) for _, outcome in group),
-        # Only the metrics that all successful runs have.
         metrics={
             name: statistics.fmean(outcome.metrics[name] for outcome in successful)
             for name in (successful[0].metrics if successful else ())

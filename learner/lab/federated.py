@@ -5,7 +5,8 @@ The n clients use the same trainers as the peers of a gossip run.
 Rules kept here:
 - in each round a random fraction of the clients trains the server's model. Some of them drop out,
   and the others answer;
-- clients start each round with a fresh optimizer; the job's `algorithm` and `gossip` do not count;
+- clients start each round with a fresh optimizer, except scripts, which keep their own;
+- the job's `algorithm` and `gossip` do not count;
 - the server's model becomes the average of the clients' models, weighted by their samples;
 - if fewer clients than the threshold answer, the server's model does not change.
 
@@ -108,10 +109,8 @@ class Federated:
         self.round = 0
         self.void = 0  # the number of rounds with too few answers
         self.losses: list[float | None] = [None]  # one entry: the clients' mean training loss
-        # If the caller sets `keeps_local`, `local` has all clients' models from before the
-        # averaging.
         self.keeps_local = False
-        self.local: Tensor | None = None
+        self.local: Tensor | None = None  # all clients' models before the averaging
 
     @property
     def count(self) -> int:
@@ -140,7 +139,7 @@ class Federated:
 
     @property
     def vectors_sent(self) -> int:
-        """The length of a round's message, in models. It is 1, because a client sends its model."""
+        """The length of a round's message, in models."""
         return 1
 
     def step(self) -> None:
@@ -158,11 +157,8 @@ class Federated:
         self._take_losses(answers)
 
     def _train(self, trainer: LocalTraining) -> None:
-        """Let the clients of one trainer do a round's local steps, starting from the server's
-        model.
-        """
         trainer.put(self.model.expand(len(trainer), -1))
-        trainer.reset_optimizer()  # clients keep no state between rounds
+        trainer.reset_optimizer()
         self._sites.tell(trainer)
         trainer.begin(self.round, rests=self._job.rests(self.round))
         trainer.run(trainer.round_steps)
@@ -185,10 +181,7 @@ class Federated:
         return sorted(clients[stays].tolist())
 
     def _trainers_of(self, answers: list[int]) -> Sequence[LocalTraining]:
-        """Return the trainers that have to run for the answering clients."""
-        if len(self._trainers) == 1:
-            # One trainer computes all clients at once. Only the models of those that answer are
-            # used.
+        if len(self._trainers) == 1:  # it also trains the other clients, whose models are not used
             return self._trainers
         return [self._trainers[client] for client in answers]
 

@@ -5,7 +5,7 @@ An attacker sends forged messages (`learner.attacks`) to its honest neighbours, 
 Rules kept here:
 - an attacker knows all honest messages of the round before it sends its own (the worst case);
 - `Liars.peers` are peers of the graph, which train and mix like the others. `Liars.each` is the
-  number of added attackers;
+  number of added attackers, which have the numbers −1, −2, …;
 - an added attacker gets the weight of an honest neighbour that has as many neighbours as the
   victim.
 """
@@ -101,7 +101,7 @@ class Inboxes:
             inbox = [forged.get((other, peer), messages[other]) for other in row]
             weights = list(row.values())
             has_lost_all_exchanges = bool(full.rows[peer]) and not row
-            # The added attackers have the numbers -1, -2, …, and send to honest peers only.
+            # A peer that misses all its exchanges misses those with added attackers too.
             if peer not in self._attackers and not has_lost_all_exchanges:
                 inbox += [forged[-1 - extra, peer] for extra in range(self._each)]
                 weights += [self._weight(full, peer)] * self._each
@@ -118,9 +118,7 @@ class Inboxes:
     def _forged(
         self, messages: Tensor, full: Round, number: int, present: Sequence[int]
     ) -> dict[tuple[int, int], Tensor]:
-        """Forge each attacker's message to each of its victims. The keys are (attacker, victim),
-        and added attackers have negative numbers.
-        """
+        """Return the forged messages, by (attacker, victim)."""
         if self._attack is None:
             return {}
         active = set(present)
@@ -128,8 +126,7 @@ class Inboxes:
         added = list(range(-1, -1 - self._each, -1))
         full_knowledge = self._knowledge(messages[honest], full, honest, number)
         forged: dict[tuple[int, int], Tensor] = {}
-        # Attackers with the same victims send the same messages, unless the attack `varies` from
-        # one attacker to the next.
+        # Attackers with the same victims send the same messages, unless the attack `varies`.
         forged_by_victims: dict[tuple[int, ...], list[Tensor]] = {}
         for attacker in [*added, *sorted(self._attackers & active)]:
             # A victim is identified by its index in `honest`, which is its row in `Knowledge`.
@@ -155,7 +152,8 @@ class Inboxes:
     def _knowledge(
         self, messages: Tensor, full: Round, honest: list[int], number: int
     ) -> Knowledge:
-        """Collect what an attacker knows in this round, as if all honest peers were its victims."""
+        """Collect what an attacker knows, as if all honest peers were its victims: the weights
+        among them, and the total weight that each gives to attackers."""
         rows = {peer: row for row, peer in enumerate(honest)}
         weights = torch.zeros(len(honest), len(honest))
         attacker_weight = torch.zeros(len(honest))

@@ -86,13 +86,11 @@ def _in_processes(tasks: Sequence[partial[T]], workers: int) -> Ended[T]:
 
 
 def _begin_worker() -> None:
-    """Set up a worker process: escape what it prints, and make it end with its parent. A worker
-    that waits for its next task would not notice by itself that the parent was killed.
-    """
     escape_output()
     parent = multiprocessing.parent_process()
     assert parent is not None
 
+    # A worker that waits for its next task would not notice by itself that the parent was killed.
     def wait() -> None:
         parent.join()
         os._exit(1)
@@ -120,9 +118,7 @@ def _on_ray(tasks: Sequence[partial[T]]) -> Ended[T]:
 
 
 def _result_or_error(task: partial[T]) -> T | LearnerError:
-    """Run a task. Return a LearnerError instead of raising it, because Ray would wrap it in another
-    error.
-    """
+    """Return a task's LearnerError instead of raising it, because Ray would wrap it."""
     try:
         return task()
     except LearnerError as error:

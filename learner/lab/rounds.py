@@ -1,9 +1,8 @@
 """Simulates sync peers: in each round all train, and then all mix at once.
 
 `round_of(batch)` has the two verbs of a peer batch: `snapshot` trains and returns the messages, and
-`apply` updates the models from the mixed messages. Some compressions, such as top-k, send only the
-largest changes. The receivers add them to their public copy of the sender's message, and mix these
-copies.
+`apply` updates the models from the mixed messages. With top-k, the senders' public copies are mixed
+in place of their messages.
 
 Rules kept here:
 - the algorithm objects are the same as on a real network. Only the exchange differs, because all
@@ -86,23 +85,19 @@ class Lockstep:
             dataset, parts = with_flipped_labels(dataset, parts, liars.peers)
         self._job = job
         self.dataset = dataset
-        # Each peer needs its own peer batch if the peers differ in what a batch has only once:
-        # whether it is present, which total of records it knows, and how many steps it takes in a
-        # round by the clock.
+        # The peers of one batch are all present, know the same total of records, and take the same
+        # number of steps. If the peers can differ in any of these, each needs its own batch.
         by_clock = bool(job.training.round_s and conditions.work)
         singly = singly or conditions.churns or (alone and are_announced(job)) or by_clock
         trainers = trainers or many_peers(job, dataset, parts, singly=singly, device=device)
         self.peer_batches = [algorithms.build(trainer, job) for trainer in trainers]
-        # With training.round_s, this sets how many steps each peer takes.
         self.paces = Paces(job, self.peer_batches, conditions.work, alone=alone)
         # Each peer has its own mixing rule, because a rule that a user has written may keep state.
         self._rules = [rule_of(job) for _ in parts]
         self._inboxes = Inboxes(liars, len(parts))  # adds the forged messages
-        # A matrix product cannot express robust rules or forged messages. Then each peer mixes
-        # alone.
+        # A matrix product cannot express robust rules or forged messages.
         self._mixes_per_peer = job.robust.active or liars.active
-        self._weights = weights  # the mixing matrices
-        # Decides who is present, and which exchanges fail.
+        self._weights = weights
         self._faults = Faults(conditions, len(parts), job.seed)
         self._weights.set_present(self._faults.present)
         self._slow_lines = SlowLines(conditions.slow, conditions.slow_rounds)
@@ -112,13 +107,11 @@ class Lockstep:
             initial = torch.cat([batch.as_message() for batch in self.peer_batches])
             self._copies = {peer: Copy(row, NO_PLACES) for peer, row in enumerate(initial)}
         self._samples = [len(part) for part in parts]
-        # The sizes that the peers know of each other.
         self._sites = Sites(job, parts, liars=liars)
         if not alone:
             self._sites.add(self.present, weights)
         self._alone = alone
-        # Each peer's weight in the merge, at first its number of records. Empty if all count the
-        # same.
+        # Only in a merge that weighs the peers by their records: see `Round.by_masses`.
         self._masses: list[float] = []
         # The rounds of training in each model. A joining peer takes the number from its neighbours.
         self._rounds_done = [0] * len(parts)
@@ -177,16 +170,15 @@ class Lockstep:
         """Do one round. Raises LearnerError (model) if training diverges."""
         self.round += 1
         self._matrix_number = self.round
-        # 1. Peers join and leave, and transfers over slow lines arrive.
         self._apply_churn()
         self._complete_exchanges()
-        # 2. The present peers train.
+
         self.paces.before(self.round, self._sites)
         presence = self._batches_and_presence(self.present)
         message = self._train(presence)
         self.paces.after(self.round, self.present)
         self.local = self.x.clone() if self.keeps_local else None
-        # 3. The messages are compressed and mixed.
+
         sent = self._as_sent(message)
         mixed = self._mixed(sent)
         # Each peer adds back what the compression has removed from its own message. Otherwise it
@@ -198,8 +190,7 @@ class Lockstep:
         # such late messages, peers on slow lines do not mix.
         if self._job.exchanges_over_rounds:
             self._slow_lines.begin(self.round, self._weights.at(self.round), message)
-        # 4. The present peers apply their mixed messages. With training.delay, they first take the
-        # steps of the overlap.
+
         for (batch, is_present), rows in zip(presence, self._by_batch(mixed), strict=True):
             if is_present:
                 if self._job.runs_ahead(self.round):
@@ -239,7 +230,6 @@ class Lockstep:
             max_exchanges = MAX_PASSES * self._weights.period
         sent_models = 0
         for number in range(1, max_exchanges + 1):
-            # Stop as soon as the models are equal, up to the precision of the encoding.
             if (distance(self.shared[self.present]) or 0.0) < EQUAL[job.gossip.wire]:
                 break
             self._matrix_number = number
@@ -263,7 +253,7 @@ class Lockstep:
 
     def _train(self, presence: list[tuple[Algorithm, bool]]) -> Tensor:
         """Do the round's local training. Returns all messages, float32 [n, m], with zeros for
-        absent peers. `presence` has each peer batch, and whether it is present.
+        absent peers.
         """
         for batch, is_present in presence:
             if is_present:
@@ -272,7 +262,6 @@ class Lockstep:
         return self._stacked(list(self.for_each(self._messages_of, presence)))
 
     def _messages_of(self, batch_and_presence: tuple[Algorithm, bool]) -> Tensor:
-        """Let one peer batch train, and return its peers' messages."""
         batch, is_present = batch_and_presence
         if not is_present:
             return self._blank(batch)
@@ -288,8 +277,7 @@ class Lockstep:
         # The weight that each peer gives to its partner's message. It stays 0 without an exchange.
         partner_weights = torch.zeros(self.count, 1)
         for exchange in done:
-            # Fill the rows of the two peers. `flip(0)` swaps them, which gives each its partner's
-            # row.
+            # `flip(0)` gives each of the two peers its partner's row.
             own_messages[list(exchange.pair)] = exchange.messages
             partner_messages[list(exchange.pair)] = exchange.messages.flip(0)
             sizes = torch.tensor([[float(self._sites.of(peer))] for peer in exchange.pair])
@@ -305,7 +293,6 @@ class Lockstep:
             round_of(batch).apply_late(partner_weight, own, other)
 
     def _apply_churn(self) -> None:
-        """Let the peers join and leave that the conditions schedule for this round."""
         self._join_and_leave(*self._faults.churn(self.round))
 
     def _join_and_leave(self, joined: list[int], left: list[int]) -> None:
@@ -325,14 +312,9 @@ class Lockstep:
             self._bootstrap(peer, set(joined))
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
-        """Give a joining peer the average model of those neighbours that have done more rounds.
-
-        A peer that has missed only one round keeps its model. `newcomers` are all peers that join
-        now.
-        """
+        """Give a joining peer its donors' average model. `newcomers` are all that join now."""
         done = self._rounds_done[peer]
-        # A donor must be at least two rounds ahead, or, if this peer has never trained, have done
-        # one round.
+        # A peer that has missed only one round keeps its model, unless it has never trained.
         min_rounds = done + 2 if done else 1
         donors = [
             other
@@ -393,7 +375,6 @@ class Lockstep:
         return sent
 
     def _blank(self, batch: Algorithm) -> Tensor:
-        """Return the messages of an absent peer batch, which are zeros."""
         return torch.zeros(len(batch.trainer), batch.message_values)
 
     def _mixed(self, message: Tensor) -> Tensor:
@@ -403,13 +384,9 @@ class Lockstep:
         full = self._weights.at(self._matrix_number)
         for peer, row in enumerate(full.rows):
             self.bytes_sent[peer] += len(row) * self.message_bytes
-        # With push-sum, the weight of a failed exchange goes back to the sender, not the receiver.
         pushes = algorithm.traits.pushes
         remaining = self._faults.without_failed(full, push=pushes, round=self.round)
         remaining = self._slow_lines.left_out(remaining, push=pushes)
-        # Only a merge that weighs the peers by their records has masses. `by_masses` scales each
-        # weight by the sender's mass, and averages the masses too, as in push-sum. The models then
-        # approach their mean weighted by records.
         if self._masses:
             remaining, self._masses = remaining.by_masses(self._masses)
         if self._mixes_per_peer:
@@ -494,11 +471,10 @@ class Lockstep:
             start += len(batch.trainer)
 
     def _stacked(self, rows: list[Tensor]) -> Tensor:
-        """Join the peer batches' rows into one matrix with a row for each peer."""
         return rows[0] if len(rows) == 1 else torch.cat(rows)
 
     def _by_batch(self, rows: Tensor) -> tuple[Tensor, ...]:
-        """Split a matrix into views of each peer batch's rows: the inverse of `_stacked`."""
+        """Split a matrix into views of each peer batch's rows."""
         return torch.split(rows, [len(batch.trainer) for batch in self.peer_batches])
 
 

@@ -251,8 +251,7 @@ def _train(
         try:
             peers.step()
         except LearnerError as error:
-            # The kind "model" means that training has diverged, which is a result. Any other error
-            # is raised.
+            # The kind "model" means that training has diverged, which is a result.
             if error.kind != "model":
                 raise
             outcome.error = str(error)
@@ -260,8 +259,7 @@ def _train(
         if start is not None and peers.local is not None:
             outcome.snapshots.append(Snapshot(number, start, peers.local, peers.x.clone()))
         is_last = number == rounds or is_over()
-        # The run ends early, in a round without a snapshot. Use the final models for all three
-        # moments.
+        # A run that ends early still gets a last snapshot, with its final models at all moments.
         if is_last and snapshots and number not in snapshot_rounds:
             outcome.snapshots.append(Snapshot(number, *(peers.x.clone() for _ in range(3))))
         if number % evaluate_every == 0 or is_last:
@@ -308,7 +306,6 @@ def _score(peers: Peers, outcome: Outcome, scoring: Scoring) -> None:
         for peer in by_loss
         if (predictions := evaluations[peer].predictions) is not None
     ]
-    # Average the metrics that all peers have.
     outcome.metrics = {
         name: _mean([figures[name] for figures in by_peer])
         for name in by_peer[0]
@@ -384,7 +381,6 @@ def mixing_peers(
             "training.round_s needs the speeds of the simulated peers; give conditions.work"
             " the seconds of a step for each peer, as in [0.01, 0.01, 0.04]",
         )
-    # Conditions that a class cannot simulate are refused before it.
     if job.privacy.secure_aggregation and kind == "gossip":
         check_simulated(conditions, liars)
         return MaskedSums(job, dataset, parts, conditions=conditions, device=device)
@@ -396,6 +392,7 @@ def mixing_peers(
         weights = Weights(job, len(parts), seed=str(job.seed), extra_neighbours=added)
     _check_liars(job, liars)
     has_plan = kind == "gossip" and job.plan.is_fixed and len(parts) > 1
+    # `RealExchanges` cannot simulate liars or slow lines. They need the matrix of `Lockstep`.
     needs_matrix = liars.active or conditions.slow
     if has_plan and needs_matrix:
         raise LearnerError(
@@ -434,7 +431,6 @@ def _check_liars_on_slow_lines(job: Job, conditions: Conditions, liars: Liars) -
 
 
 def _check_async_conditions(conditions: Conditions) -> None:
-    """Raise LearnerError (job) if any condition is set besides `work`, the peers' speeds."""
     if conditions != replace(Conditions(), work=conditions.work):
         raise LearnerError(
             "job",
@@ -444,15 +440,12 @@ def _check_async_conditions(conditions: Conditions) -> None:
 
 
 def _mixes_whole_messages(traits: Traits) -> bool:
-    """Whether an algorithm with these traits can be run with liars. The robust algorithms can, and
-    so can gradient tracking, for comparison.
-    """
+    """Gradient tracking has no robust rule, but may be run with liars for comparison."""
     is_gradient_tracking = traits.keeps_sum and not traits.pushes
     return traits.robust or is_gradient_tracking
 
 
 def _check_liars(job: Job, liars: Liars) -> None:
-    """Raise LearnerError (job) if there are liars, and the job cannot be simulated with them."""
     fits = job.training.mode == "sync" and job.algorithm.weighting != "quality"
     if liars.active and not (fits and _mixes_whole_messages(job.traits)):
         raise LearnerError(
@@ -499,9 +492,7 @@ def _values_or_empty(values: list[float | None]) -> list[float]:
 
 
 def _centralized(job: Job, count: int) -> Job:
-    """Return the job for one peer that replaces `count` peers. Its batches are `count` times as
-    large, and its learning rate is scaled as for `count` peers.
-    """
+    """Return the job for one peer that replaces `count` peers."""
     training = replace(job.training, batch_size=job.training.batch_size * count, mode="sync")
     lr = job.optimizer.lr * job.optimizer.factor(count)
     return replace(job, training=training, optimizer=replace(job.optimizer, lr=lr))

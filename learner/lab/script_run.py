@@ -104,7 +104,6 @@ def run_script(
     notes: list[str] = []
 
     def decide(proposal: Proposal) -> Job:
-        """Complete the job from the first owner's proposal."""
         decided = _job_for(kind, job, script, proposal, notes)
         if evaluations:
             every = math.ceil(decided.training.rounds / evaluations)
@@ -126,6 +125,7 @@ def run_script(
         peers = _peers(owners, kind, conditions, federation, liars)
         cpu_before_s = time.process_time()
         complete(peers, outcome, snapshots, on_round, is_over=lambda: _have_ended(owners, peers))
+        # The scripts run in other processes, so this process's CPU time is gossipd's own work.
         outcome.work_s = (time.process_time() - cpu_before_s) / len(owners.trainers) / peers.round
         outcome.models = peers.x.clone()
         _summarize(outcome, owners, peers)
@@ -155,7 +155,7 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
     if kind == "gossip":
         return _as_on_a_network(job, script, proposal, notes)
 
-    # A baseline has no guard, no overlap and no merge, and uses plain averaging over all owners.
+    # The other kinds are baselines, so they get none of gossipd's own features.
     training = replace(training, guard=False, delay=0, merge="never")
     if kind == "centralized" and not proposal.has_single_steps:
         raise CannotPool(NO_SINGLE_STEPS)
@@ -180,7 +180,6 @@ def _job_for(kind: str, written: Job, script: Script, proposal: Proposal, notes:
 
 def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[str]) -> Job:
     """Fill in the defaults that daemons would choose for this job, such as its algorithm."""
-    # The keys of [algorithm] that the user has left for gossipd to choose.
     open_algorithm_keys = script.open_keys or open_keys(job)
     weighting = proposal.job["algorithm"].get("weighting", "equal")  # a Flower client sets it
     # The script's weighting takes precedence, so gossipd must not choose that key.
@@ -194,7 +193,6 @@ def _as_on_a_network(job: Job, script: Script, proposal: Proposal, notes: list[s
             notes.append(f"the algorithm is {job.algorithm.name}, not scaffold: {reason}")
     if proposal.has_single_steps:  # a Flower client gets no plan
         job = with_chosen_graph(job)
-    # By default, the run ends with a merge. `with_wire` settles the encoding of the messages.
     training = replace(job.training, merge=job.training.merge or "end")
     return with_wire(replace(job, training=training), chosen(job).wire)
 
@@ -282,13 +280,11 @@ class _PooledScripts(Lockstep):
 
 
 def _have_ended(owners: Owners, peers: Lockstep | Federated) -> bool:
-    """Whether the scripts of all present owners have stopped training."""
     numbers = peers.present if isinstance(peers, Lockstep) else range(peers.count)
     return all(owners.trainers[number].has_ended for number in numbers)
 
 
 def _summarize(outcome: ScriptOutcome, owners: Owners, peers: Lockstep | Federated) -> None:
-    """Fill in the outcome's steps, sizes, metrics and notes after the run."""
     trainers = owners.trainers
     outcome.steps = [trainer.steps for trainer in trainers]
     step_times_s = [trainer.step_times_s or [0.0] for trainer in trainers]

@@ -43,8 +43,7 @@ class Sites:
         # The size that each peer announces when it joins.
         self._claims = [sizes.announced(job, len(part)) for part in parts]
         self._announced: dict[int, int] = {}  # the claims of the peers that have joined
-        # The claims of added liars, with negative keys.
-        self._outside: dict[int, int] = {}
+        self._outside: dict[int, int] = {}  # with negative keys
         self._counted: dict[int, int] = {}  # the sizes as they count, after any limit on claims
         if liars.active and job.robust.active:
             self._outside = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
@@ -63,15 +62,11 @@ class Sites:
             weights.set_sizes(self._counted)
 
     def of(self, peer: int) -> int:
-        """Return a peer's weight in an average: its number of records, or 1 if all count the
-        same.
-        """
+        """Return a peer's weight in an average: its size, or 1 if all count the same."""
         return self._counted.get(peer, 1) if sizes.weighs_records(self._job) else 1
 
     def tell(self, trainer: LocalTraining) -> None:
-        """Tell a trainer the total number of records and the number of peers. Call this before a
-        round.
-        """
+        """Before a round, tell a trainer the total number of records and the number of peers."""
         if self._counted and isinstance(trainer, FollowsSites):
             trainer.use_sites(sum(self._counted.values()), len(self._counted))
 
@@ -84,9 +79,9 @@ class Paces:
     ) -> None:
         """Give each peer a simulated clock, if the job has rounds by the clock.
 
-        `work` has the seconds of one step for each peer. If it is empty, no time passes, and all
-        peers take `training.local_steps` steps. With `work` and `training.round_s`, there is one
-        peer batch for each peer. With `alone`, each peer knows only its own pace.
+        If `work` is empty, no time passes, and all peers take `training.local_steps` steps. With
+        `work` and `training.round_s`, there is one peer batch for each peer. With `alone`, each
+        peer knows only its own pace.
         """
         self._job = job
         self._batches = peer_batches

@@ -4,8 +4,9 @@ Rules kept here, as on a real network:
 - a pair of peers is slow if one of them has a slow line. It is left out of each round's mixing;
 - a peer has at most one exchange with a slow partner at a time, so that the transfer has the full
   bandwidth. Among several partners, the one whose last exchange is oldest is next;
-- a completed exchange moves both models by half of the difference between the messages that were
-  sent (`Algorithm.meet`). This happens before the next local training;
+- a completed exchange adds w · (the partner's message − the own message) to each model, before the
+  next local training. w is 1/2. If peers are weighted by records, it is the partner's fraction of
+  the pair's records;
 - if one of the two peers leaves, the exchange has no effect.
 """
 
@@ -18,14 +19,14 @@ from torch import Tensor
 
 from learner.lab.weights import Round
 
-Pair = tuple[int, int]
+Pair = tuple[int, int]  # the numbers of two peers, the lower one first
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Exchange:
     """An exchange between two peers that is under way."""
 
-    pair: Pair  # the numbers of the two peers, the lower one first
+    pair: Pair
     opened: int  # the round in which the exchange started
     messages: Tensor  # the two peers' messages of that round, float32 [2, m]
 
@@ -50,8 +51,7 @@ class SlowLines:
     def begin(self, round: int, weights: Round, messages: Tensor) -> None:
         """Start an exchange for each slow pair in which neither peer has an exchange under way.
 
-        Call this after a round's local training. `messages` has all peers' messages of this round,
-        float32 [n, m].
+        `messages` has all peers' messages of this round, float32 [n, m].
         """
         busy = {peer for exchange in self.open for peer in exchange.pair}
         for pair in sorted(
@@ -63,9 +63,7 @@ class SlowLines:
                 self.open.append(Exchange(pair, round, messages[list(pair)]))
 
     def completed(self, round: int, present: Collection[int]) -> list[Exchange]:
-        """Remove and return the exchanges whose transfers have ended, and drop those of absent
-        peers. Call this before a round's local training.
-        """
+        """Remove and return the exchanges that have ended. Those of absent peers are dropped."""
         of_present_peers = [
             exchange for exchange in self.open if set(exchange.pair) <= set(present)
         ]
@@ -76,9 +74,6 @@ class SlowLines:
         return done
 
     def _slow_pairs(self, weights: Round) -> set[Pair]:
-        """Return the slow pairs that are partners in this round, each with the lower number
-        first.
-        """
         if not self._slow:
             return set()
         return {

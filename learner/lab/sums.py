@@ -8,7 +8,7 @@ Rules kept here, as on a real network:
 - a late peer is left out, unless there is no sum without it. In a cut network, the largest side
   trains. A peer that was left out takes the joint model as soon as it can;
 - a round ends only if there is a sum group. Otherwise the peers wait until the conditions change.
-  So the next join, or the end of a cut, then comes earlier than its scheduled round;
+  Waiting takes no rounds, so the simulation skips to the next join, leave or end of a cut;
 - the peers wait for slow lines, which cost time but change no model.
 """
 
@@ -96,23 +96,16 @@ class MaskedSums(Lockstep):
         self._give_joint_model(side, self.round)
 
     def merge(self) -> int:
-        """Do nothing, because all members have the same model after every round. Returns 0, the
-        number of models sent.
-        """
+        """Send no model, because all members have the same one after every round."""
         return 0
 
     def _advance_conditions(self, time: int) -> None:
-        """Advance the conditions to their round `time`, and let the scheduled peers join and
-        leave.
-        """
         self._schedule_round = time
         self._join_and_leave(*self._faults.churn(time))
         self._known_members.update(self.present)
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
-        """Do nothing. A joining peer takes the joint model when it reaches the members
-        (`_give_joint_model`).
-        """
+        """Do nothing: a joining peer gets its model from `_give_joint_model`."""
 
     def _try_round(self) -> list[int] | None:
         """Train on the largest side of the network, and sum the updates. Sets `group`.
@@ -157,7 +150,6 @@ class MaskedSums(Lockstep):
         return group if len(group) >= self._job.peers_needed else []
 
     def _why_update_repeats(self, peer: int) -> str:
-        """Say why this peer's update would repeat, or return '' if it would not."""
         trainer = self.peer_batches[peer].trainer
         return why_repeated(self._job, records=trainer.samples[0], drawn=trainer.drawn)
 
@@ -191,16 +183,13 @@ class MaskedSums(Lockstep):
         self._values.mend(mean)  # rounding can make a BatchNorm variance negative
         self._joint = mean[: len(self._joint)]
         mixed = mean.repeat(self.count, 1)
-        # The algorithm `scaffold` also averages gradients. Each member adjusts their mean for its
-        # own rounding errors.
+        # `scaffold` also averages gradients. Each member adds its own rounding error to their mean.
         for peer in group:
             updates[peer].keep_gradients(terms, mixed[peer].numpy())
         return mixed
 
     def _give_joint_model(self, peers: Collection[int], round: int) -> None:
-        """Give the joint model, which is the result of `round`, to those of `peers` that lack
-        it.
-        """
+        """Give the joint model, the result of `round`, to those of `peers` that lack it."""
         for peer in peers:
             if self._rounds_done[peer] != round:
                 algorithm = self.peer_batches[peer]
@@ -226,9 +215,7 @@ class MaskedSums(Lockstep):
 
 
 def check_simulated(conditions: Conditions, liars: Liars) -> None:
-    """Raise LearnerError (job) for conditions or liars that cannot be simulated with secure
-    aggregation.
-    """
+    """Raise LearnerError (job) for what cannot be simulated with secure aggregation."""
     if conditions.loss or conditions.one_way_loss:
         key = "loss" if conditions.loss else "one_way_loss"
         reason = "masks cancel only if no transfer is lost, so the members wait for each"

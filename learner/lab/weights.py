@@ -69,9 +69,9 @@ class Round:
     def by_masses(self, masses: Sequence[float]) -> tuple[Round, list[float]]:
         """Return W for one exchange of the merge, and the peers' masses after it.
 
-        A *mass* is the weight of a peer's model in the average. It starts as the peer's size. The
-        new masses are m' = W m, and the new weights are W[i, j] · m[j] / m'[i]. So matrices that
-        give all peers the plain mean of the models give them the mean weighted by size instead.
+        A peer's *mass* m starts as its size. The new masses are m' = W m, and the new weights are
+        W[i, j] · m[j] / m'[i]. So matrices that would give all peers the plain mean of the models
+        give them the mean weighted by size.
         """
         mass_of = dict(enumerate(masses))
         steps = [
@@ -93,8 +93,7 @@ class Round:
             torch.tensor(column) for column in zip(*entries, strict=True)
         )
         if count > DENSE_PEERS and len(entries) < SPARSE_DENSITY * count**2:
-            # The entries are sorted by row, so a row starts after all entries of the rows before
-            # it.
+            # The entries are sorted by row, so a row starts after those of all earlier rows.
             starts = torch.bincount(receivers + 1, minlength=count + 1).cumsum(0)
             return _sparse(starts, senders, weights.float(), count)
         dense = torch.zeros(count, count)
@@ -160,7 +159,6 @@ class NoMixing:
 
 
 def _check_memory_for_edges(job: Job, count: int) -> None:
-    """Raise LearnerError (job) if the job's graph on `count` peers does not fit into memory."""
     gossip = job.gossip
     # The fraction of all n² pairs that have an edge. The other topologies have few edges.
     edge_density = {"complete": 1.0, "erdos-renyi": gossip.probability}.get(gossip.topology, 0.0)
@@ -227,8 +225,7 @@ class Weights:
         self._topology: Topology = make(
             choice, self._rings, self._is_present, lambda name: None, seed=seed
         )
-        # How the weights follow from the degrees: "push" for push-sum, or else "metropolis" or
-        # uniform.
+        # How the weights follow from the degrees.
         self._rule = "push" if job.traits.pushes else gossip.mixing
         self._sizes: Mapping[int, int] = {}  # each peer's records; empty if all count the same
         # The matrices built so far, by their step in the period.
@@ -242,7 +239,6 @@ class Weights:
         return name in self._present
 
     def average_exactly(self) -> None:
-        """Switch to matrices that give all peers their exact average after one period."""
         self._topology = exact(self._choice, self._topology, self._rings, self._is_present)
         self._rule = "metropolis"
         self._sizes = {}
@@ -250,7 +246,6 @@ class Weights:
 
     @property
     def period(self) -> int:
-        """The number of rounds after which the matrices repeat."""
         return self._topology.period
 
     def set_present(self, present: Sequence[int]) -> None:
@@ -332,9 +327,6 @@ class Weights:
         return Round(rows, [1.0 - sum(row.values()) for row in rows], extra)
 
     def _refuse_given_weights(self, graph_rows: list[dict[int, float | None]]) -> None:
-        """Raise LearnerError (job) if the graph prescribes weights, which leave none for
-        attackers.
-        """
         if any(weight is not None for row in graph_rows for weight in row.values()):
             raise LearnerError(
                 "job", "this graph has its own weights, so liars cannot be added to it; use another"

@@ -54,7 +54,6 @@ def notes_on(owners: Sequence[Owner], *, kind: str, run_steps: int) -> list[str]
 
 
 def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:
-    """Yield a note for each metric that only some of the owners have reported."""
     counts = Counter(name for owner in owners for name in owner.last_metrics)
     for name, count in counts.items():
         if count < len(owners):
@@ -65,7 +64,6 @@ def _incomplete_means(owners: Sequence[Owner], kind: str) -> Iterator[str]:
 
 
 def _printed_warnings(owners: Sequence[Owner]) -> Iterator[str]:
-    """Yield the warnings that gossipd has printed in the owners' processes."""
     for owner in owners:
         for line in owner.process.output():
             text = line.removeprefix(PREFIX)

@@ -151,7 +151,8 @@ class Owner(ScriptTrainer):
             self.guard_warnings.append(str(warning))
 
     def put(self, x: Tensor, ranges: Ranges | None = None) -> None:
-        """Give the script a model, as a joint one: the laboratory passes only rounds' results."""
+        """Give the script a model. The laboratory passes only the results of rounds, so the script
+        sees `peer.is_joint` as true."""
         super().put(x, ranges)
         self.mark_joint()
 
@@ -234,8 +235,8 @@ class Owners:
         return list(self.executor.map(lambda number: self.trainers[number].evaluate()[0], numbers))
 
     def put(self, model: Tensor, numbers: Sequence[int] = ()) -> None:
-        """Replace the models of the owners with these numbers by `model`, float32 [1, d], and reset
-        their optimizers. Without `numbers`, this applies to all owners.
+        """Give `model`, float32 [1, d], to the owners with these numbers, or to all. They drop the
+        steps of any overlap, but their optimizers keep their state.
         """
         for number in numbers or range(len(self.trainers)):
             self.trainers[number].put(model)
@@ -274,7 +275,6 @@ def open_owners(
         # This callback runs first, because the executors' threads wait for the scripts.
         stack.callback(starter.kill)
 
-        # The first owner starts alone, and its proposal completes the job.
         first_process = starter.start(0)
         job = decide(starter.await_proposal(first_process))
         first = starter.attach(job, 0, first_process, pool)
@@ -284,7 +284,6 @@ def open_owners(
         def start_other(number: int) -> Owner:
             return starter.attach(job, number, starter.start(number), pool)
 
-        # Then the other owners start. All begin with the first owner's weights.
         others = list(starting.map(start_other, range(1, count)))
         for other in others:
             first.check_same_model(other)
@@ -339,7 +338,7 @@ class _Starter:
             WRITES: str(folder / WRITES_LOG),
         }
         script = replace(self._script, directory=self._common.directory)
-        if self._mirrors is not None:
+        if self._mirrors is not None:  # the owner runs in its own copy of the user's folder
             with _copying():
                 mirror = self._mirror_of[number] = self._mirrors.add(number)
             directory = mirror.place_of(self._mirrors.directory)
@@ -369,6 +368,7 @@ class _Starter:
         proposal = Proposal.read(folder)
         if self._mirrors is not None:
             with _copying():
+                # Files that the script has written after it learnt its part may depend on that.
                 until = proposal.asked_for_part_at or time.time()
                 self._mirrors.share_downloads(self._mirror_of[0], until=until)
         return proposal

@@ -36,7 +36,7 @@ class GradientPool:
 
     def __init__(self) -> None:
         self.means = 0
-        """The number of means that were computed."""
+        """How many means were computed."""
         self._lock = threading.Lock()
         self._in_turn: set[int] = set()
         self._waiting: dict[int, tuple[_Offer, threading.Event]] = {}
@@ -71,7 +71,7 @@ class GradientPool:
             return
         offers = {owner: self._waiting[owner][0] for owner in sorted(self._waiting)}
         released = [owner for owner, offer in offers.items() if not offer.is_step]
-        # All owners are at the same point: all before a step, or all after a backward pass.
+        # Average if all owners are at the same point. Otherwise those before a step keep waiting.
         if len(released) in (0, len(offers)):
             self._replace_by_mean(list(offers.values()))
             released = list(offers)

@@ -90,7 +90,6 @@ _server_lock = threading.Lock()
 
 
 def _server_for(common: Common) -> _ForkServer:
-    """Return a running fork server for `common`, and start one if necessary."""
     global _server
     with _server_lock:
         if _server is None or _server.has_ended or _server.common != common:
@@ -116,7 +115,8 @@ def common_environment(threads: int) -> dict[str, str]:
 
 
 def _let_cleaners_finish(group: int) -> None:
-    """If a process group has CLEANERS, kill its other processes, and wait for the cleaners."""
+    """If a process group has CLEANERS, kill its other processes, and wait for the cleaners. Killing
+    the whole group at once would leave the files behind."""
     deadline = time.monotonic() + CLEAN_S
     while time.monotonic() < deadline:
         commands = processes.commands_in_group(group)
@@ -147,14 +147,12 @@ class OwnerProcess:
             raise LearnerError("script", f"cannot start the script: {error}") from None
 
     def _fork(self, start: Start, common: Common) -> int:
-        """Let the fork server start the script. Returns the process id."""
         server = _server_for(common)
         pid: int = server.ask(start=asdict(start))
         self._poll = lambda: server.ask(poll=pid)
         return pid
 
     def _start_afresh(self, start: Start) -> int:
-        """Start the script in a new Python. Returns the process id."""
         with processes.open_log(self._log) as log:
             process = processes.start(
                 start.command(),

@@ -21,8 +21,10 @@ from learner.schema import Problem, setting
 
 FLOWER_PROJECT = "pyproject.toml"
 FLOWER_MODULES = ("gossipd.flower.app", "flwr.clientapp", "flwr.serverapp.strategy")
-LATER_MODULES = ("torch", "torch._dynamo", "gossipd.attaching")  # each optimizer imports _dynamo
-# With `sys.path`, the script may have more code than is read here.
+# What every script loads sooner or later. Each optimizer imports _dynamo.
+LATER_MODULES = ("torch", "torch._dynamo", "gossipd.attaching")
+# Signs that code may set environment variables. With `sys.path`, it may import such code from a
+# folder that is not searched here.
 SETS_VARIABLES = re.compile(rb"environ\b(?!\.get\()|putenv|dotenv|sys\.path")
 # How many own modules `_leading_imports` follows in a chain. Their imports may form a circle.
 MAX_DEPTH = 5
@@ -72,9 +74,8 @@ class Script:
     def leading_imports(self) -> tuple[str, ...]:
         """Name the installed modules that the script imports before it runs any other code.
 
-        These can be imported once for all owners, which saves time. Own modules are left out, so
-        that each run reads them anew. Later imports are left out, because the script may set
-        environment variables before them.
+        Own modules are left out, so that each run reads them anew. Later imports are left out,
+        because the script may set environment variables before them.
         """
         if not self.path.is_dir():
             return tuple(_leading_imports(self.path, self.path.resolve().parent))
@@ -85,8 +86,8 @@ class Script:
         return (*FLOWER_MODULES, *_leading_imports(_file_of(client, self.path), self.path))
 
     def shared_imports(self) -> tuple[str, ...]:
-        """Add to `leading_imports` what every script loads later, unless its code may set
-        environment variables that PyTorch reads as it loads."""
+        """Name the modules to import once for all owners: `leading_imports`, and LATER_MODULES
+        unless the code may set environment variables that PyTorch reads as it loads."""
         with contextlib.suppress(OSError):  # the run reports this error later
             if not any(SETS_VARIABLES.search(file.read_bytes()) for file in self._code_files()):
                 return (*self.leading_imports(), *LATER_MODULES)
@@ -167,7 +168,6 @@ def _leading_imports(file: Path, folder: Path, depth: int = 0) -> Iterator[str]:
 
 
 def _file_of(module: str, folder: Path) -> Path:
-    """Return the path that a module with this dotted name has in `folder`."""
     path = folder.joinpath(*module.split("."))
     return path / "__init__.py" if path.is_dir() else path.with_suffix(".py")
 
