@@ -18,10 +18,10 @@ from gossipd.system.files import whole_path
 from gossipd.system.private import open_private
 from learner.metadata.checkpoint_metadata import MAX_HEADER_BYTES, PREFIX_BYTES, NoCheckpoint
 
-# Keys of the file's metadata. Only format 2 has CHECKSUMS: JSON, by the names of the tensors.
-CHECKSUMS = "checksums"
-MODEL_ONLY = "model_only"
-METADATA = "__metadata__"  # safetensors' name in the header, which no tensor can have
+# Two keys in the file's metadata.
+CHECKSUMS = "checksums"  # only in format 2: JSON with the checksums, by the names of the tensors
+MODEL_ONLY = "model_only"  # marks a shrunk checkpoint
+METADATA = "__metadata__"  # the header's entry for the metadata; no tensor can have this name
 # Name prefixes of the tensors of the algorithm, of the optimizer, and of an unfinished round.
 TRAINING_STATE = ("memory.", "optimizer.", "ahead.", "correction.")
 PIECE_BYTES = 1 << 20
@@ -56,10 +56,11 @@ def _without_state(entries: dict[str, Any]) -> dict[str, Any]:
 
 def _rewrite(path: Path, kept: dict[str, Any], metadata: dict[str, str], start: int) -> None:
     """Rewrite the file with only the `kept` tensors, and verify their checksums while copying.
-    Keeping their order keeps them aligned. `start` is the offset of the tensors in the old file.
+    `start` is the offset of the tensors in the old file.
     """
     checksums = _without_state(json.loads(metadata[CHECKSUMS]))
     header = {METADATA: metadata | {CHECKSUMS: json.dumps(checksums), MODEL_ONLY: "true"}}
+    # The tensors keep their order, and so stay aligned in memory.
     places = sorted((entry["data_offsets"], name) for name, entry in kept.items())
     offset = 0
     for (begin, end), name in places:

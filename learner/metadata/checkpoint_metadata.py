@@ -15,7 +15,7 @@ from typing import Any
 # The limit of the safetensors format. An export's header names every column, and may come near it.
 MAX_HEADER_BYTES = 100_000_000
 PREFIX_BYTES = 8
-MAX_ROUNDS = 2**52  # more than a peer can send to its neighbours
+MAX_ROUNDS = 2**52  # well below the 2**53 that peers can send each other
 # The key of a checkpoint's *meaning*: the description of the model's inputs and outputs, as in an
 # exported file. It lets an earlier run's model be exported without the data. The table's columns
 # are left out, because the job has them.
@@ -42,7 +42,7 @@ class CheckpointMetadata:
     trained: int  # the rounds that have trained the model, earlier runs included
 
     def to_json(self) -> str:
-        """The form in a checkpoint's metadata."""
+        """Encode it for the key "gossipd" of the header's metadata."""
         return json.dumps(asdict(self), sort_keys=True)
 
 

@@ -40,7 +40,8 @@ def is_ahead(scores: Scores) -> bool:
     is_more_accurate = scores.all.get("accuracy", 0.0) > scores.constant.get("accuracy", 0.0)
     min_gain = NOTICEABLE
     if "c_index" in scores.all:  # a survival model
-        # Cox's loss grows with the number of records, but a model's improvement of it does not.
+        # Cox's loss grows with the logarithm of the number of records, but a model's improvement of
+        # it does not. So the relative gain shrinks by that factor.
         min_gain /= math.log(2 + scores.groups)
     return scores.lead >= LEAD and (
         _excess_loss(scores.all.get("loss"), scores) < -min_gain or is_more_accurate
@@ -100,6 +101,7 @@ def _because(cause: str, change: str, *, page: str = "tell the study's founder")
 
 def is_unclear(scores: Scores) -> bool:
     """Whether more held-out records could well show that the model is ahead."""
+    # That is so with few records or events, or with a lower loss, but never for a dead network.
     is_lower = _excess_loss(scores.all.get("loss"), scores) < -NOTICEABLE
     if "c_index" in scores.all and _events(scores) < FEW_EVENTS:
         return scores.dead < DEAD
@@ -112,9 +114,7 @@ def _events(scores: Scores) -> int:
 
 
 def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
-    """Find the most likely reason why the model is not ahead. The first check that applies
-    decides.
-    """
+    """Find the most likely reason why the model is not ahead."""
     has_finite_loss = "loss" in scores.all
     has_cox_loss = not job.data.task.has_own_losses
     held_out_excess = _excess_loss(scores.all.get("loss"), scores)
@@ -163,7 +163,8 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
         kind = "records" if scores.groups == scores.all.get("records") else "groups"
         cause = f"{scores.groups} held-out {kind} are too few to tell"
         return _because(cause, more_records, page=more_on_page)
-    # `main` falls back to the loss if the task's main metric, such as AUROC, cannot be computed.
+    # `main` falls back to the loss if the task's main metric is undefined, like an AUROC for
+    # records of only one class.
     if scores.main == "loss" and job.data.task.main_figure(2) != "loss":
         return _because(
             "all held-out records have the same target", more_records, page=more_on_page

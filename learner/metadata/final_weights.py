@@ -64,9 +64,7 @@ def sha256_of(weights: memoryview, ranges: Ranges) -> str:
 
 
 def _seek_weights(file: BinaryIO) -> int:
-    """Move the file's position to the weights of a checkpoint, and return their size in bytes.
-    Raises NoCheckpoint.
-    """
+    """Seek to a checkpoint's weights, and return their size in bytes. Raises NoCheckpoint."""
     header_bytes = int.from_bytes(file.read(PREFIX_BYTES), "little")
     tensors = json.loads(file.read(header_bytes))
     if WEIGHTS_KEY not in tensors:

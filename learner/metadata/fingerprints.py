@@ -1,4 +1,4 @@
-"""Makes a digest of all records safe to store where the records may not be, as in a backup."""
+"""Makes a digest of an owner's records safe to store apart from them, as in a backup."""
 
 from __future__ import annotations
 

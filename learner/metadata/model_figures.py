@@ -42,7 +42,7 @@ Figures = dict[str, Any]
 
 
 def model_figures(round: int, figures: Mapping[str, float | None], **more: Any) -> Figures:
-    """Build `Figures` with all keys. `more` has the values of the keys that are known."""
+    """Build `Figures` with all keys. `more` has further keys; the rest get empty values."""
     known = {name: value for name, value in figures.items() if value is not None}
     main = next((name for name in (more.pop("main", ""), "accuracy", "loss") if name in known), "")
     result = {
@@ -86,9 +86,10 @@ def _text(model: Figures) -> str:
 
 
 def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNotes:
-    """Report whether an exported file has the last or the best model, with a note for its owner if
-    needed. `wanted` is LAST or BEST. `not_chosen` says why the run has no best model, if that is
-    known.
+    """Report whether an exported file has the last or the best model, with notes for its owner.
+
+    `wanted` is what the owner has asked for, LAST or BEST. `not_chosen` says why the run has no
+    best model, if that is known.
     """
     try:
         if path.is_file():

@@ -10,8 +10,7 @@ Pieces = Iterable[bytes | memoryview]
 
 
 def model_sha256(tensors: Mapping[str, tuple[Sequence[int], Pieces]]) -> str:
-    """SHA-256 of tensors with their shapes and bytes: in the order of their names, the JSON
-    `["name", [shape]]` of each, and its values as safetensors stores them."""
+    """Hash tensors that are given as {name: (shape, bytes as safetensors stores them)}."""
     digest = hashlib.sha256()
     for name in sorted(tensors):
         shape, pieces = tensors[name]

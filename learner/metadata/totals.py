@@ -62,7 +62,7 @@ OF_FOLLOW_UP = (
 
 
 def has_answer(job: Job) -> bool:
-    """Whether the learner computes an evaluation or statistics."""
+    """Whether the job has a study's answer: an evaluation, or built-in statistics."""
     return job.has_statistics or job.study.evaluation != "none"
 
 
@@ -136,8 +136,7 @@ def revealed_by_evaluation(job: Job) -> list[str]:
     """Say what the totals of the model's evaluation show to the other sites."""
     if job.study.evaluation == "none":
         return []
-    # The evaluation uses either the held-out records, or cross-validation on all records.
-    is_held_out = job.study.evaluation == "held-out"
+    is_held_out = job.study.evaluation == "held-out"  # otherwise cross-validation
     sites = len(job.study.expected)
     records = "held-out records" if is_held_out else "records, also the held-out ones"
     lines = [
@@ -154,7 +153,6 @@ def revealed_by_evaluation(job: Job) -> list[str]:
             text += " Their intercepts show this site's base rate in each fold."
         lines.append(text)
     is_secure = job.privacy.secure_aggregation
-    # Cross-validation also leaves out each site in turn, unless the job forbids that.
     if not is_held_out and not why_none_left_out(job, sites):
         # By the number of sites: why masks hide nothing when one site is left out.
         unmasked = {
@@ -173,9 +171,7 @@ def revealed_by_evaluation(job: Job) -> list[str]:
 
 
 def why_none_left_out(job: Job, sites: int) -> str:
-    """Return why the job forbids training without one of its sites, or '' if it allows that.
-    `sites` is the number of sites.
-    """
+    """Say why cross-validation cannot leave out one of so many `sites`; '' if it can."""
     least = max(3, job.training.min_peers)
     if job.privacy.secure_aggregation and sites <= least:
         return f"secure aggregation allows no sum of fewer than {least} sites"
@@ -188,9 +184,7 @@ def asked_threshold(job: Job) -> int:
 
 
 def revealed_by_threshold(job: Job, own: int) -> str:
-    """Say what the job's threshold would reveal, for an owner whose own threshold `own` is
-    higher.
-    """
+    """Say what the job's threshold would reveal, to an owner whose `own` one is higher."""
     asked = asked_threshold(job)
     group = "a single patient" if asked == 1 else f"as few as {asked} patients"
     text = (
