@@ -158,7 +158,8 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
         raise ValueError("its checksum does not fit")
     for name, out in into.items():
         if name in tensors and (out.dtype, out.shape) == (tensors[name].dtype, tensors[name].shape):
-            del tensors[name]  # it is a view of the file, whose pages count as memory
+            # Copying from this mapped view would count the file's pages as memory too.
+            del tensors[name]
             _read_tensor(path, name, out)
             tensors[name] = out
     if MAPPING_HOLDS_FILE:  # on such a system, a mapped file could not be deleted later
@@ -174,7 +175,6 @@ def _read(path: Path, into: Mapping[str, Tensor]) -> Checkpoint:
 
 
 def _read_tensor(path: Path, name: str, out: Tensor) -> None:
-    """Read one tensor of a safetensors file into `out`."""
     with path.open("rb") as file:
         size = int.from_bytes(file.read(PREFIX_BYTES), "little")
         start, _ = json.loads(file.read(size))[name]["data_offsets"]
@@ -184,7 +184,6 @@ def _read_tensor(path: Path, name: str, out: Tensor) -> None:
 
 
 def _checksums(text: str, tensors: dict[str, Tensor]) -> dict[str, Any]:
-    """Compute one checksum for the metadata `text`, and one for each tensor."""
     checksums: dict[str, Any] = {checkpoint_contents.METADATA: zlib.crc32(text.encode())}
     for name, tensor in sorted(tensors.items()):
         form = f"{tensor.dtype} {tuple(tensor.shape)}"
@@ -198,9 +197,7 @@ def _bytes(tensor: Tensor) -> memoryview:
 
 
 def _digest(text: str, tensors: dict[str, Tensor]) -> str:
-    """Compute the one checksum that files of earlier releases have: SHA-256 over the metadata and
-    every tensor's name, type, shape and bytes.
-    """
+    """Compute the one checksum that files of earlier releases have."""
     digest = hashlib.sha256(text.encode())
     for name, tensor in sorted(tensors.items()):
         digest.update(f"\n{name} {tensor.dtype} {tuple(tensor.shape)}\n".encode())
@@ -219,7 +216,6 @@ def _write(
     leaves no file behind.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
-    # After the block, `whole_path` syncs the temporary file and renames it to `path`.
     with whole_path(path, unfinished=temporary):
         # safetensors ignores the umask. So create an empty file first, to learn which permissions
         # a new file gets, and set these after safetensors has written it.
@@ -267,7 +263,9 @@ def _sort_metadata(path: Path) -> None:
         begin = text.find(METADATA_KEY) + len(METADATA_KEY)
         metadata, end = json.JSONDecoder().raw_decode(text, begin)
         ordered = json.dumps(metadata, sort_keys=True, ensure_ascii=False, separators=(",", ":"))
-        if len(ordered) == end - begin:  # otherwise safetensors escapes characters differently
+        # The header must keep its length. It would not if safetensors escapes a character in
+        # another way, and then it stays unsorted.
+        if len(ordered) == end - begin:
             file.seek(PREFIX_BYTES)
             file.write(f"{text[:begin]}{ordered}{text[end:]}".encode())
 

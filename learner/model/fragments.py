@@ -4,7 +4,8 @@ Rules kept here, for F fragments:
 - round r exchanges fragment number (r − 1) mod F, so every value is exchanged once in F rounds;
 - a fragment is one range of the trained weights and one range of the buffers. So each message ends
   with the same number of buffers, which are sent without rounding (`learner.exchange.wire_format`);
-- all fragments have the same size. To achieve that, the last fragments begin earlier and overlap;
+- all fragments have the same size, so the last ones may overlap. For example, 10 values in 3
+  fragments are 0–3, 4–7 and 6–9;
 - fixed weights are in no fragment, because all peers have the same values;
 - personal layers are in no fragment either. A model with personal layers has only one fragment.
 """
@@ -42,7 +43,7 @@ class Fragments:
 
     @property
     def exact(self) -> int:
-        """The number of buffers in a fragment; they are its last values."""
+        """The number of buffer values in a fragment."""
         if self.personal:
             return _length(self._without_personal(self.trained + self.fixed, self.buffers))
         return -(-self.buffers // self.count)

@@ -39,8 +39,7 @@ class _Watch(TorchFunctionMode):
 
     def __init__(self, model: nn.Module, x: Tensor) -> None:
         super().__init__()
-        # Maps each tensor, by its identity, to its Origin. At first it has the inputs `x` and the
-        # parameters. A parameter with more than one dimension counts as a matrix.
+        # The Origins, by the tensors' identities. A parameter with several dimensions is a matrix.
         self.origins: Any = WeakIdKeyDictionary()
         self.origins[x] = Origin(has_inputs=True)
         for name, weight in model.named_parameters():

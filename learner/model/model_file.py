@@ -88,11 +88,10 @@ def read(path: Path, model: nn.Module, layout: Layout) -> Found:
     """
     stored_metadata = checkpoint_metadata(path)
     if stored_metadata is None:
-        # The file is a state_dict. Convert it to the model's real tensors, and flatten these.
+        # The file is a state_dict, which lacks the tensors of any adapters.
         tensors = with_adapters(model, _own_state(path, model, layout))
         kept = {name: tensors.get(name, buffer) for name, buffer in layout.kept(model).items()}
         return Found(layout.gather(tensors), kept, trained=1)
-    # The file is a checkpoint, which has the vector as one tensor. Read only that and the buffers.
     wanted = {KEPT + name: buffer for name, buffer in layout.kept(model).items()}
     wanted[VECTOR] = torch.empty(1, layout.dimension)
     tensors = load_checkpoint(path, wanted, layout=layout.digest)
@@ -137,7 +136,6 @@ def load(
     file, or has values that are not finite), or layout (it belongs to another model).
     """
     with _reading(path) as file:
-        # Step 1: compare the header with the model, before any value is read.
         header = _parse_header(_read_header_bytes(file, path), path)
         start = file.tell()
         header.pop("__metadata__", None)
@@ -146,14 +144,12 @@ def load(
         names = names_in_file(forms, expected)
         file_forms = {name: forms[there] for name, there in names.items()}
         if not may_have_more:
-            # Add the file's surplus tensors, so that they are reported as mismatches. COUNTER is a
-            # buffer of torch's AveragedModel, and is ignored.
+            # Add the file's surplus tensors, so that they are reported as mismatches.
             others = forms.keys() - {*names.values(), COUNTER}
             file_forms |= {name: forms[name] for name in forms if name in others}
         _refuse_mismatches(path, file_forms, expected, any_float=True)
         _refuse_gaps(path, header, os.fstat(file.fileno()).st_size - start)
-        # Step 2: read each tensor in the file's dtype, and convert it to the model's dtype.
-        # `stored` only describes the form; a tensor on the device "meta" has no memory.
+        # Read each tensor in the file's dtype, which `stored` describes without taking memory.
         tensors = {}
         for name, like in expected.items():
             stored = torch.empty(like.shape, dtype=_TYPES[str(file_forms[name][0])], device="meta")
@@ -308,15 +304,12 @@ def _is_plain(descriptor: int) -> bool:
 
 
 def _refuse_gaps(path: Path, header: Mapping[str, Any], size: int) -> None:
-    """Raise LearnerError unless the tensors fill exactly `size` bytes, without a gap or an
-    overlap.
-    """
+    """Raise LearnerError unless the tensors fill `size` bytes, without a gap or an overlap."""
     places: list[Any] = [
         entry.get("data_offsets") if isinstance(entry, dict) else None for entry in header.values()
     ]
     if not all(isinstance(place, list) and [*map(type, place)] == [int, int] for place in places):
         raise _no_safetensors(path, "its header does not fit its tensors")
-    # In the order of their offsets, each tensor must begin where the previous one ends.
     end = 0
     for begin, stop in sorted(places):
         if begin != end or stop < begin:
@@ -349,9 +342,7 @@ def _parse_header(head: bytes, path: Path) -> dict[str, Any]:
 
 
 def _form_in_header(entry: Any) -> Form:
-    """Return the form that a header's entry states. An invalid entry gives a form that fits no
-    tensor.
-    """
+    """An invalid entry gives a form that fits no tensor."""
     if not isinstance(entry, dict):
         return None, None
     shape = entry.get("shape")
@@ -371,9 +362,6 @@ def _fits(stored: Form, wanted: Form, any_float: bool) -> bool:
 def _refuse_mismatches(
     path: Path, stored: Mapping[str, Form], expected: Mapping[str, Tensor], *, any_float: bool
 ) -> None:
-    """Raise LearnerError (layout) with one list of all tensors that the file lacks, has in
-    addition, or has in another form than `expected`.
-    """
     wanted = {name: _form(tensor) for name, tensor in expected.items()}
     wrong = [f"{name} is missing" for name in wanted if name not in stored]
     wrong += [f"{name!r:.100} is not in this model" for name in stored if name not in wanted]

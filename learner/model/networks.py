@@ -117,9 +117,7 @@ def build(
 def _checked_head(
     module: nn.Module, make: Callable[..., Any], model: job.Model, input_shape: Shape, classes: int
 ) -> Collection[str]:
-    """Return the names of the head's parameters. Raises LearnerError (model) if the body is random,
-    which a second module from `make` shows.
-    """
+    """Return the names of the head's parameters. Raises LearnerError if the body is random."""
     # The adapters are initialized after this, and must get the same random numbers as in earlier
     # releases. So leave the generator's state unchanged.
     with torch.random.fork_rng(devices=[]):
@@ -131,8 +129,8 @@ def _checked_head(
 
 def layout_of(module: nn.Module, model: job.Model, input_shape: Shape) -> Layout:
     """The layout of what `build` has made. Raises LearnerError."""
-    # `model.personal` may name the head, for which earlier releases took the last layer. The layout
-    # notes whether that makes a difference.
+    # `model.personal` may name the head. Find it both as earlier releases did and by tracing,
+    # because the layout notes whether they differ.
     personal = personal_as_released = personal_tensors(module, model.personal)
     if personal and not model.freezes_as_released and model.name != "values":
         x = torch.zeros(2, *input_shape, device=next(module.parameters()).device)
@@ -158,7 +156,7 @@ def _begin_at_typical_amounts(module: nn.Module, columns: Columns) -> None:
     values. Amounts are not centred, so with a bias of 0 the other weights would have to make up for
     their mean.
     """
-    # In units of the column's `spread`, an amount above KNEE is predicted as the output plus KNEE.
+    # Above KNEE, the prediction is (output + KNEE) × spread. Solve that for the output.
     typical = [
         max(KNEE, column.get("typical", 0.0) / column.get("spread", 1.0)) - KNEE
         for _, column in sorted(columns.items())
@@ -260,7 +258,6 @@ def _torchvision_factory(name: str) -> Callable[..., nn.Module]:
 
 
 def _factory(model: job.Model, columns: Columns | None) -> Callable[..., Any]:
-    """Return the function that builds the module which `model.name` names."""
     name = model.name
     if is_brought(name):  # its source code has come with the job, and runs in a sandbox
         return references.load_text(name, model.code, kind="model")

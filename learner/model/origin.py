@@ -39,7 +39,7 @@ def origin(
 
     - `round`: the rounds that the model has completed in this run.
     - `trained`: its rounds including earlier runs.
-    - `figures`: the metadata with its metrics on this peer's held-out records.
+    - `figures`: further entries, with the model's metrics on this peer's held-out records.
     - `which`: whether it is the run's last or best model.
     - `chosen_on`: which records chose it (`learner.metadata.model_figures`).
     """

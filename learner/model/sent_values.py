@@ -31,12 +31,14 @@ class SentValues:
     ranges: Ranges  # where the sent values are in the whole message
     size: int  # the length of the whole message
     fields: tuple[tuple[Field, int], ...]  # each field that is sent, with its number of values
-    lead: int  # how many of the first sent values belong to the message's first vector
+    lead: int  # the first `lead` sent values all belong to the message's first vector
 
     @classmethod
     def of(cls, fragments: Fragments, round: int, fields: Sequence[Field]) -> SentValues:
-        """Select a round's fragment of each vector. The order is: the weights of all vectors, then
-        their buffers, then the scalars.
+        """Select a round's fragment of each vector, in the order weights, buffers, scalars.
+
+        For a model and a tracker, that is: the model's weights, the tracker's weights, the model's
+        buffers, the tracker's buffers, and then the scalars.
         """
         vectors = [field for field in fields if field.kind is not Kind.EXACT]
         scalars = fields[len(vectors) :]
@@ -102,8 +104,8 @@ class SentValues:
 
     @property
     def not_additive(self) -> Ranges:
-        """The sent values for which a difference between two rounds has no meaning, such as
-        gradients or buffers.
+        """The sent values that must be averaged as they were sent, such as gradients or buffers.
+        For the others, a difference of two messages can be added later.
         """
         return _joined([span for field, span in self.spans() if field.kind is not Kind.STATE])
 

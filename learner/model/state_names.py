@@ -40,7 +40,7 @@ def _candidate_mappings(
     yield known
     # Remove one wrapper after the other, as long as all names begin with the same prefix.
     while prefix := next((p for p in PREFIXES if all(n.startswith(p) for n in known)), None):
-        if not known:
+        if not known:  # without names, every prefix would match for ever
             return
         known = {name.removeprefix(prefix): there for name, there in known.items()}
         yield known

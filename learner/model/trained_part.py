@@ -38,8 +38,8 @@ HEAD = "head"
 EXTENDED = (nn.Linear, nn.Conv1d, nn.Conv2d, nn.Conv3d, nn.Embedding)
 # The layers that mix the records of a batch.
 OVER_BATCH = (nn.BatchNorm1d, nn.BatchNorm2d, nn.BatchNorm3d, nn.SyncBatchNorm)
-# A parametrized layer may need several forward passes to reproduce a weight that was assigned to
-# it. These are their number, and the relative error that may remain.
+# After a weight is assigned, spectral_norm needs several forward passes to estimate its norm anew.
+# These are their number, and the relative error that may remain.
 SETTLING_PASSES = 100
 TOLERANCE = 0.01
 
@@ -52,17 +52,16 @@ def freeze(
 ) -> None:
     """Freeze the weights that `trained`, the setting model.trained, does not train.
 
-    `head` has the names of the head's parameters. `extended` has the types of layers that get
-    adapters, which are initialized from torch's global generator.
+    `head` has the names of the head's parameters. If it is empty, the last layer is the head, as in
+    earlier releases. `extended` has the types of layers that get adapters, which are initialized
+    from torch's global generator.
     """
     if trained == "all":
         return
     # The layers are the modules that directly hold parameters.
     layers = [module for module in model.modules() if any(True for _ in module.parameters(False))]
     head_ids = {id(model.get_parameter(name)) for name in head}
-    # There are two cases. If `head` is given, visit all layers, and freeze each layer's own
-    # parameters unless they are in the head. If `head` is empty, as in runs of earlier releases,
-    # skip the last layer, and freeze all others together with their submodules.
+    # Without `head`, each other layer is frozen together with its submodules.
     candidates = layers if head else layers[:-1]
     for layer in candidates:
         has_head = any(id(weight) in head_ids for weight in layer.parameters())
@@ -135,9 +134,7 @@ def _layer_name(name: str) -> str:
 
 
 def _tensors_matching(pattern: str, tensors: Sequence[tuple[str, Tensor]]) -> set[str]:
-    """Return the tensors of the modules whose names match the pattern, including their
-    submodules.
-    """
+    """Name the tensors of the modules that match the pattern, and of their submodules."""
     # For the tensor "a.b.weight", `accumulate` gives the modules "a" and "a.b".
     return {
         name for name, _ in tensors
@@ -194,11 +191,9 @@ def still_buffers(model: nn.Module) -> frozenset[str]:
 
 
 def own_state(model: nn.Module) -> dict[str, Tensor]:
-    """The state_dict of the user's own model: without adapters, which become part of the weights.
-    Other parametrizations (weight_norm, spectral_norm) are the user's and stay."""
+    """Return the own state. The user's parametrizations, such as weight_norm, stay in it."""
     state: dict[str, Tensor] = dict(model.state_dict())
     if has_base_with_adapters(model):
-        # The exception for a base: keep the adapters, and omit what the base's files have.
         pinned = pinned_weights(model) | still_buffers(model)
         return {name: tensor for name, tensor in state.items() if name not in pinned}
     for name_prefix, layer in _parametrized(model):
@@ -214,7 +209,6 @@ def with_adapters(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tens
     """The inverse of `own_state`: return a state_dict with these weights and adapters of zero."""
     state = {name: own.get(name, tensor) for name, tensor in model.state_dict().items()}
     if has_base_with_adapters(model):
-        # With a base, `own` has the adapters as they are.
         return state
     for name_prefix, layer in _parametrized(model):
         if _has_adapter(layer):
@@ -228,7 +222,7 @@ def with_adapters(model: nn.Module, own: Mapping[str, Tensor]) -> dict[str, Tens
 
 
 def effective_state(model: nn.Module) -> dict[str, Tensor]:
-    """The state_dict with the weights of parametrized layers as they take effect."""
+    """Return the effective state, in which each parametrized weight is one tensor."""
     state: dict[str, Tensor] = dict(model.state_dict())
     for name_prefix, layer in _parametrized(model):
         state = _replaced(state, name_prefix, {"weight": layer.weight.detach()})
@@ -258,7 +252,6 @@ def _parametrized(model: nn.Module) -> list[tuple[str, Any]]:
 
 
 def _has_adapter(layer: Any) -> bool:
-    """Whether the last parametrization of the layer's weight is a LoRA adapter."""
     return isinstance(layer.parametrizations.weight[-1], LowRank)
 
 
@@ -293,7 +286,7 @@ def _originals(layer: Any, weight: Tensor) -> dict[str, Tensor] | None:
     # On this assignment, torch inverts the parametrizations (`right_inverse`) and stores the
     # result. Then check that computing the weight again gives nearly the same values.
     layer.weight = weight
-    for _ in range(SETTLING_PASSES):  # spectral_norm estimates the norm anew, a little each time
+    for _ in range(SETTLING_PASSES):
         reproduced = layer.weight
     if float((reproduced - weight).abs().max()) > TOLERANCE * float(weight.abs().max()):
         return None

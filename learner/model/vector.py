@@ -1,6 +1,6 @@
 """Converts a module to one flat float32 vector and back.
 
-The vector has up to three regions. `Layout.trained` counts all parameters, also the frozen ones:
+The vector has up to three regions, whose bounds are attributes of its `Layout`:
 
     | other parameters            | frozen by the job | averaged buffers |
     0                             trained - fixed     trained            dimension
@@ -8,13 +8,12 @@ The vector has up to three regions. `Layout.trained` counts all parameters, also
 Rules kept here:
 - the order is that of `named_parameters`, then the averaged buffers; a tied tensor occurs once; two
   modules are compatible if and only if their layout digests are equal;
-- if the job trains only a part of the model, the frozen parameters come after the trained ones;
-- personal layers have their usual places, so that a peer can continue with them from the model of a
-  job without them;
-- floating-point buffers are in the vector if the job averages them; integer buffers (counters),
+- personal layers are not moved. So a job with personal layers can continue from the model of a job
+  without them;
+- floating-point buffers are in the vector if the job averages them. Integer buffers (counters),
   non-persistent buffers and those of frozen layers never are;
-- nor are the frozen weights of a base, so that adapters need little memory and small checkpoints;
-- `flatten` copies; `assign` checks everything before it changes anything.
+- the frozen weights of a base are not in it, so that adapters need little memory and small
+  checkpoints.
 """
 
 from __future__ import annotations
@@ -64,7 +63,7 @@ class Layout:
     fixed: int = 0  # the number of frozen values, if they are placed after the trained values
     personal: tuple[slice, ...] = field(default=(), compare=False)  # the values that are never sent
     has_other_head: bool = field(default=False, compare=False)
-    """Whether earlier releases would choose other personal layers."""
+    """Whether earlier releases would take another layer for a personal head."""
     own_names: tuple[str, ...] = field(default=(), compare=False)
     """A script's tensor names in its model's state_dict. `entries` has the names that peers compare
     (`gossipd.script.model.names.compared_name`)."""
@@ -134,7 +133,7 @@ class Layout:
 
     @cached_property
     def trained(self) -> int:
-        """The number of values that are parameters; they come first in the vector."""
+        """The number of values that are parameters, including the `fixed` ones."""
         return sum(entry.values for entry in self.entries[: self.parameters])
 
     @cached_property
