@@ -5,10 +5,7 @@ adds noise. `opacus` computes what all steps together can reveal about one recor
 (Gopi, Lee & Wutschitz, "Numerical composition of differential privacy", NeurIPS 2021). Two limits
 hold: the job's own budget, and the owner's budget for these data over all jobs.
 
-Rules kept here:
-- a run keeps its noise. If a crash has wasted steps, the budget ends earlier, and the last rounds
-  are not trained;
-- two data sets count as adjacent if one of them has one record more than the other.
+The bound compares two data sets of which one has one record more than the other.
 """
 
 from __future__ import annotations
@@ -89,8 +86,6 @@ def _epsilon(history: tuple[tuple[float, float, int], ...], delta: float) -> flo
     renyi_accountant.history = numerical_accountant.history = list(history)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # it advises to change its own parameters
-        # The Rényi bound is cheap, but loose. The numerical bound is tighter, and is computed only
-        # where its memory stays small.
         bound = float(renyi_accountant.get_epsilon(delta=delta))
         if sum(count for *_, count in history) > MAX_STEPS or bound > MAX_EPSILON:
             return bound
@@ -110,26 +105,24 @@ def noise_schedule(
     """Find the smallest noise with which `steps` more steps fit both budgets.
 
     `of_run` has this run's earlier steps, which count for both budgets. `of_others` has the steps
-    of other runs on these data, which count only for the `owner` budget (None for no limit). A run
-    that has begun keeps its noise, and may then afford fewer steps, in multiples of `every`. Raises
-    LearnerError (job).
+    of other runs on these data, which count only for the `owner` budget (None for no limit).
+
+    A run that has begun keeps its noise. If a crash has wasted steps, it affords fewer than it
+    wants, in whole rounds of `every` steps. Raises LearnerError (job).
     """
 
     def fits(noise: float, count: int) -> bool:
-        """Return whether `count` more steps with this noise stay within both budgets."""
         run = [*of_run, Steps(noise, rate, count)]
         if epsilon(run, privacy.delta) > privacy.epsilon:
             return False
         return owner is None or epsilon([*of_others, *run], owner.delta) <= owner.epsilon
 
-    # The run has begun, so its noise is fixed. Find how many steps are left.
     if of_run:
         noise = of_run[-1].noise
         if fits(noise, steps):
             return NoiseSchedule(noise, rate, steps)
         rounds = most(lambda count: fits(noise, every * count), steps // every)
         return NoiseSchedule(noise, rate, every * rounds)
-    # A new run. If even the largest noise does not fit, no step is affordable.
     if not fits(MAX_NOISE, steps):
         return NoiseSchedule(MAX_NOISE, rate, 0)
     # Halve the noise while it still fits, and then bisect on a logarithmic scale. The search comes
@@ -148,7 +141,7 @@ def job_noise_schedule(job: Job, records: int) -> NoiseSchedule:
     """Schedule a whole job's noise for a peer with this many records. Raises LearnerError (job)."""
     training = job.training
     rate = min(1.0, training.batch_size / records)
-    # An epoch has about 1 / rate steps. Without `local_epochs`, a round has `local_steps`.
+    # An epoch has about 1 / rate steps.
     per_round = training.local_epochs * max(1, round(1 / rate)) or training.local_steps
     # The last `settle` rounds only average the models, and take no steps.
     rounds = training.rounds - job.privacy.settle

@@ -1,7 +1,7 @@
 """Measures privacy leakage by a membership inference attack on this peer's own messages.
 
-The attack tries to tell this peer's training records (`members`) from its held-out records
-(`others`). `learner.training.leaks` supplies the losses of both sets.
+The attack tries to tell this peer's training records from its held-out records.
+`learner.training.leaks` supplies the losses of both sets.
 
 Theory of operation. A neighbour receives this peer's model after the local steps, and roughly knows
 the average of the nearby peers' models. Local steps lower the loss more on training records than on
@@ -74,6 +74,8 @@ class Meter:
         if not bool(self._is_same_class.any()):
             return None
         auc = float(right.sum() / self._is_same_class.sum())
+        # A record's win rate is the mean of `right` over its pairs. The AUC's variance is the
+        # variance of the mean win rate of the held-out records, plus that of the training records.
         variance = 0.0
         for dim in (0, 1):
             pairs = self._is_same_class.sum(dim)

@@ -17,9 +17,7 @@ MAX_ROUNDS = 1 << 20
 
 
 def spent(question: SpentEpsilon) -> list[float]:
-    """Compute the ε of each list of steps in `question.parts`, at its δ. Raises LearnerError
-    (job).
-    """
+    """Compute ε for each pair of steps and δ in `question.parts`. Raises LearnerError (job)."""
     return [epsilon([Steps(*entry) for entry in steps], delta) for steps, delta in question.parts]
 
 
@@ -33,9 +31,7 @@ def affordable_rounds(question: AffordableRounds) -> list[tuple[float, int]]:
 
 
 def affordable(round: Steps, limit: Budget) -> int:
-    """Return how many rounds stay within the limit, if `round` has the steps of one round. Raises
-    LearnerError (job).
-    """
+    """Return how many rounds with these steps stay within the limit. Raises LearnerError (job)."""
 
     def fits(rounds: int) -> bool:
         steps = replace(round, count=round.count * rounds)
