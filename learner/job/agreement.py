@@ -53,13 +53,13 @@ def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None
     # Two equal halves of a split network tie when they meet. Some members may have decided before
     # they saw the other half. So each half stays apart until they name each other as partners.
     own = states[me]
-    known = {
+    own_half = {
         member: state
         for member, state in states.items()
         if state.reference_digest == own.reference_digest
         or (member in own.partners and me in state.partners)
     }
-    return _agreement_of(known)
+    return _agreement_of(own_half)
 
 
 def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:

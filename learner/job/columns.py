@@ -229,8 +229,8 @@ def check_own(own: Mapping[str, Any], source: str) -> list[Problem]:
     ]
     problems += [
         Problem(source, f"data.date_numbers.{name}", f"must be one of: {', '.join(DATE_NUMBERS)}")
-        for name, count in own["date_numbers"].items()
-        if not isinstance(count, str) or count not in DATE_NUMBERS
+        for name, convention in own["date_numbers"].items()
+        if not isinstance(convention, str) or convention not in DATE_NUMBERS
     ]
     return problems + [
         Problem(source, f"data.values.{name}", "must be a table", 'as in {home = "nach Hause"}')

@@ -203,7 +203,7 @@ def check_clock(job: Job, source: str) -> list[Problem]:
     if not training.round_s:
         return []
     without = "leave it out"
-    other = f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
+    other_algorithm = f'take "dpsgd" or "{QUASI_GLOBAL}", or leave it out'
     if training.round_s < MIN_ROUND_S:
         conflicts.append((f"must be at least {MIN_ROUND_S} seconds", "0 is off"))
     if job.privacy.active:
@@ -214,9 +214,11 @@ def check_clock(job: Job, source: str) -> list[Problem]:
     # In a round of a fixed duration, the number of steps varies. That suits the algorithms whose
     # local work is plain optimizer steps (`can_use_script`), and quasi-global momentum.
     if is_code_reference(name):
-        conflicts.append(("cannot scale the steps of an algorithm from outside", other))
+        conflicts.append(("cannot scale the steps of an algorithm from outside", other_algorithm))
     elif name != QUASI_GLOBAL and not can_use_script(job.traits):
-        conflicts.append((f"{name} takes at most one step in a round, however long that is", other))
+        conflicts.append(
+            (f"{name} takes at most one step in a round, however long that is", other_algorithm)
+        )
     elif name == QUASI_GLOBAL and job.gossip.fragments > 1:
         reason = f"with fragments, the momentum of {name} spans rounds of different lengths"
         conflicts.append((reason, f'take "dpsgd", or {without}'))

@@ -84,7 +84,7 @@ def parquet_files(folder: Path) -> list[Path]:
     Such a folder has only Parquet files and the files of BESIDE_PARQUET. It may have subfolders
     called COLUMN=VALUE, such as year=2024, as Spark writes them.
     """
-    parts = []
+    paths = []
     for parent, subfolders, files in os.walk(folder, followlinks=True):
         subfolders[:] = [name for name in subfolders if not _is_bookkeeping(name)]
         if not all("=" in name and os.access(Path(parent, name), os.R_OK) for name in subfolders):
@@ -93,11 +93,11 @@ def parquet_files(folder: Path) -> list[Path]:
             if _is_bookkeeping(name):
                 continue
             if name.lower().endswith((".parquet", ".parq", ".pq")):
-                parts.append(Path(parent, name))
+                paths.append(Path(parent, name))
             elif not name.lower().endswith(BESIDE_PARQUET):
                 return []
     # Path objects would sort differently on Windows, where they ignore case.
-    return sorted(parts, key=lambda path: path.parts)
+    return sorted(paths, key=lambda path: path.parts)
 
 
 def _is_bookkeeping(name: str) -> bool:

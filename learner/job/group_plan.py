@@ -204,9 +204,11 @@ def _plan(
     without a state gets the fewest bits of any member."""
     states = credible(states)
     members = sorted(states)
-    notes = states.values()
-    owners = [replace(states[member].times, rate=_rate_of(member, notes)) for member in members]
-    may_overlap = can_overlap(job) and all(note.follows_plan for note in notes)
+    all_states = states.values()
+    owners = [
+        replace(states[member].times, rate=_rate_of(member, all_states)) for member in members
+    ]
+    may_overlap = can_overlap(job) and all(state.follows_plan for state in all_states)
     if len(members) == 1:
         plan = Plan()
     elif job.plan.is_fixed:  # use it as far as the members can follow it
@@ -220,15 +222,15 @@ def _plan(
     else:
         plan = plan_exchange(replace(workload, can_span=workload.can_span and may_overlap), owners)
 
-    overlap = min(job.plan.overlap, max(note.overlap for note in notes))
+    overlap = min(job.plan.overlap, max(state.overlap for state in all_states))
     turn = next_turn(job, plan, overlap=overlap, rounds_left=rounds_left)
     bits = dict(zip(members, plan.bits, strict=False))
     return bits.get(me, min(plan.bits, default=0.0)), turn
 
 
-def _rate_of(sender: str, notes: Collection[MemberState]) -> float:
+def _rate_of(sender: str, states: Collection[MemberState]) -> float:
     """Return the lowest bytes per second at which any member receives the sender's messages."""
-    return min(note.rates.get(sender, math.inf) for note in notes)
+    return min(state.rates.get(sender, math.inf) for state in states)
 
 
 def _slowest(states: Mapping[str, MemberState]) -> str:
@@ -239,10 +241,10 @@ def _slowest(states: Mapping[str, MemberState]) -> str:
     it receives.
     """
     rates = {
-        (sender, receiver): note.rates[sender]
-        for receiver, note in states.items()
+        (sender, receiver): state.rates[sender]
+        for receiver, state in states.items()
         for sender in states
-        if sender in note.rates
+        if sender in state.rates
     }
     for member in states:
         own_rates = [rate for (sender, _), rate in rates.items() if sender == member]

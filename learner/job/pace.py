@@ -149,14 +149,16 @@ def effective_steps(paces: Sequence[tuple[int, int]], *, momentum: float, is_rob
     effects = [(effect(max(min_steps, steps), momentum), weight) for steps, weight in known]
     total_weight = sum(weight for _, weight in effects)
     harmonic_mean = total_weight / math.fsum(
-        weight / site_effect for site_effect, weight in effects
+        weight / peer_effect for peer_effect, weight in effects
     )
-    slowest_effect = min(site_effect for site_effect, _ in effects)
+    slowest_effect = min(peer_effect for peer_effect, _ in effects)
     # The last factor keeps a rounding error from costing a whole step.
     max_effect = min(harmonic_mean, MAX_EXPECTED_SCALE * slowest_effect) * (1 + 1e-9)
     # Find the largest number of steps whose effect stays within that limit.
-    counts = range(1, max(steps for steps, _ in known) + 1)
-    fitting = bisect.bisect_right(counts, max_effect, key=lambda steps: effect(steps, momentum))
+    step_counts = range(1, max(steps for steps, _ in known) + 1)
+    fitting = bisect.bisect_right(
+        step_counts, max_effect, key=lambda steps: effect(steps, momentum)
+    )
     return max(1, fitting)
 
 

@@ -264,13 +264,13 @@ def _check_robust(job: Job, source: str) -> list[Problem]:
             Problem(source, "robust.aggregator_info", "is required for rule byzfl", hint)
         )
     # ByzFL's aggregators, as (the key, its value, the aggregators that this key may name).
-    parts = []
+    aggregators = []
     if robust.aggregator_info:
-        parts.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
-    parts += [("pre_agg_list", info, PRE_AGGREGATORS) for info in robust.pre_agg_list]
+        aggregators.append(("aggregator_info", robust.aggregator_info, AGGREGATORS))
+    aggregators += [("pre_agg_list", info, PRE_AGGREGATORS) for info in robust.pre_agg_list]
     return problems + [
         Problem(source, "robust", wrong)
-        for where, info, known in parts
+        for where, info, known in aggregators
         for wrong in check_info(info, known, where)
     ]
 

@@ -59,12 +59,12 @@ def agreed(columns: Mapping[str, Column], owners: Iterable[Figures]) -> dict[str
         typical = fmean(mean for mean, _ in known)
         # The total variance is the mean variance within owners plus the variance of their means.
         spread = math.sqrt(fmean(s**2 + (mean - typical) ** 2 for mean, s in known))
-        mean, width = rounded(typical, spread)
+        mean, rounded_spread = rounded(typical, spread)
         # For a column with only two numbers, the job's spread is their distance, so that the model
         # sees them 1 apart. Keep it, unless other owners' numbers spread more.
         if len(column.levels) == 2:
-            width = max(width, column.spread)
-        scaled[name] = replace(column, typical=mean, spread=width)
+            rounded_spread = max(rounded_spread, column.spread)
+        scaled[name] = replace(column, typical=mean, spread=rounded_spread)
     return scaled
 
 

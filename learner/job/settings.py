@@ -347,8 +347,8 @@ class Job:
     @property
     def has_statistics(self) -> bool:
         """Whether the job asks for built-in statistics, as opposed to a script's."""
-        asked = self.statistics
-        return asked.table_one or asked.curves or asked.regression != "none"
+        statistics = self.statistics
+        return statistics.table_one or statistics.curves or statistics.regression != "none"
 
     @property
     def trains(self) -> bool:
@@ -492,10 +492,10 @@ class Job:
     def is_same_training(self, other: Job) -> bool:
         """Whether the later job can continue the earlier one. They may differ only in settings that
         are marked `continues`, such as the name or the number of rounds."""
-        own_table, others = (
+        own_table, other_table = (
             table_without(job, lambda entry, _: entry.continues) for job in (self, other)
         )
-        return own_table == others
+        return own_table == other_table
 
     @property
     def base(self) -> Base | None:

@@ -107,6 +107,6 @@ def check_whole(rule: str, name: str, value: object, *, least: int = 0) -> None:
 
 def check_number(rule: str, name: str, value: object) -> None:
     """Raises LearnerError (job) unless the parameter is a finite number ≥ 0."""
-    number = isinstance(value, (int, float)) and not isinstance(value, bool)
-    if not number or not (math.isfinite(value) and value >= 0):  # type: ignore[arg-type, operator]
+    is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
+    if not is_number or not (math.isfinite(value) and value >= 0):  # type: ignore[arg-type, operator]
         raise LearnerError("job", f"{rule}: {name} must be a finite number ≥ 0, not {value!r}")
