@@ -34,14 +34,14 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--job", type=Path, required=True, help="the job as JSON")
     parser.add_argument("--parts", type=_parts, required=True, help="zero-based, as in 0,1,2")
     parser.add_argument("--data-dir", default="", help="where torchvision's data sets lie")
-    chosen = parser.parse_args(arguments)
+    options = parser.parse_args(arguments)
     try:
         job = job_from_json(
-            chosen.job.read_text(encoding="utf-8"),
-            source=str(chosen.job),
+            options.job.read_text(encoding="utf-8"),
+            source=str(options.job),
             limit=MAX_WHOLE_JOB_BYTES,
         )
-        print(json.dumps(report(job, chosen.parts, chosen.data_dir)))
+        print(json.dumps(report(job, options.parts, options.data_dir)))
     except (LearnerError, SchemaError, OSError) as error:
         print(error, file=sys.stderr)
         return 1
@@ -64,8 +64,8 @@ def alone(job: Job, dataset: Dataset, part: int) -> float:
         algorithm.trainer.begin(round, rests=job.rests(round))
         algorithm.receive(algorithm.message(round))
     finish(algorithm, job.training.rounds)
-    (seen,) = algorithm.evaluate(dataset)
-    return math.nan if seen.accuracy is None else seen.accuracy
+    (evaluation,) = algorithm.evaluate(dataset)
+    return math.nan if evaluation.accuracy is None else evaluation.accuracy
 
 
 def _parts(text: str) -> list[int]:

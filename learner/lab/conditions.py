@@ -118,11 +118,11 @@ class Conditions:
             yield "absent: at least one peer must be present at the start"
             return
         # Within a round, peers join before others leave (`Faults.churn`).
-        for word, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
-            if (peer in present) == (word == "joins"):
-                hint = "; list it in absent, or let it leave before" if word == "joins" else ""
-                state = "already present" if word == "joins" else "not present"
-                yield f"{word}: peer {peer} is {state} in round {at}{hint}"
+        for action, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
+            if (peer in present) == (action == "joins"):
+                hint = "; list it in absent, or let it leave before" if action == "joins" else ""
+                state = "already present" if action == "joins" else "not present"
+                yield f"{action}: peer {peer} is {state} in round {at}{hint}"
                 return
             present ^= {peer}  # adds the peer if it joins, and removes it if it leaves
             if not present:
@@ -141,9 +141,9 @@ class Faults:
 
     def churn(self, round: int) -> tuple[list[int], list[int]]:
         """The peers that join and those that leave before a round. Updates `present`."""
-        chosen = self._conditions
-        joined = [p for at, p in chosen.joins if at == round and p not in self.present]
-        left = [p for at, p in chosen.leaves if at == round and p in self.present]
+        conditions = self._conditions
+        joined = [p for at, p in conditions.joins if at == round and p not in self.present]
+        left = [p for at, p in conditions.leaves if at == round and p in self.present]
         self.present = sorted((set(self.present) | set(joined)) - set(left))
         return joined, left
 
@@ -164,9 +164,9 @@ class Faults:
 
     def next_change(self, round: int) -> int | None:
         """The first later round before which a peer joins or leaves, or a cut ends."""
-        chosen = self._conditions
-        rounds = [at for at, _ in chosen.joins + chosen.leaves] + [
-            cut[1] + 1 for cut in chosen.cuts
+        conditions = self._conditions
+        rounds = [at for at, _ in conditions.joins + conditions.leaves] + [
+            cut[1] + 1 for cut in conditions.cuts
         ]
         return min((at for at in rounds if at > round), default=None)
 

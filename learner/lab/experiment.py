@@ -311,10 +311,10 @@ def table(results: Iterable[tuple[Spec, Outcome]], *, best_of: tuple[str, ...] =
     best: dict[str, Line] = {}
     for group in groups.values():
         line = _line(group)
-        shown = {key: value for key, value in line.point.items() if key not in best_of}
-        name = json.dumps([shown, line.kind], sort_keys=True)
-        if name not in best or _line_score(line) > _line_score(best[name]):
-            best[name] = line
+        other_settings = {key: value for key, value in line.point.items() if key not in best_of}
+        rivals_key = json.dumps([other_settings, line.kind], sort_keys=True)
+        if rivals_key not in best or _line_score(line) > _line_score(best[rivals_key]):
+            best[rivals_key] = line
         # A script may report only metrics of its own, by which lines cannot be ranked.
         if best_of and line.metrics and not {"accuracy", "loss"} & line.metrics.keys():
             raise LearnerError(

@@ -145,16 +145,16 @@ class Federated:
     def step(self) -> None:
         """Do one round. Raises LearnerError (model) if training diverges."""
         self.round += 1
-        answers = self._answers()
-        if len(answers) < self._federation.threshold:
+        answering = self._answers()
+        if len(answering) < self._federation.threshold:
             self.void += 1
             return
-        list(self.for_each(self._train, self._trainers_of(answers)))
-        samples = self._samples[answers]
+        list(self.for_each(self._train, self._trainers_of(answering)))
+        samples = self._samples[answering]
         models = torch.cat([trainer.x.cpu() for trainer in self._trainers])
         self.local = models.clone() if self.keeps_local else None
-        self.model = (samples / samples.sum())[None] @ models[answers]
-        self._take_losses(answers)
+        self.model = (samples / samples.sum())[None] @ models[answering]
+        self._take_losses(answering)
 
     def _train(self, trainer: LocalTraining) -> None:
         trainer.put(self.model.expand(len(trainer), -1))
@@ -180,15 +180,15 @@ class Federated:
         stays = torch.rand(self._selected_count, generator=self._random) >= dropout
         return sorted(clients[stays].tolist())
 
-    def _trainers_of(self, answers: list[int]) -> Sequence[LocalTraining]:
+    def _trainers_of(self, answering: list[int]) -> Sequence[LocalTraining]:
         if len(self._trainers) == 1:  # it also trains the other clients, whose models are not used
             return self._trainers
-        return [self._trainers[client] for client in answers]
+        return [self._trainers[client] for client in answering]
 
-    def _take_losses(self, answers: list[int]) -> None:
+    def _take_losses(self, answering: list[int]) -> None:
         """Store the mean training loss of the clients that have answered."""
         progress = [(trainer, trainer.take_progress().losses) for trainer in self._trainers]
         rows = [torch.zeros(len(t)) if losses is None else losses for t, losses in progress]
         # A script need not report losses.
         if any(losses is not None for _, losses in progress):
-            self.losses = [float(torch.cat(rows)[answers].mean())]
+            self.losses = [float(torch.cat(rows)[answering].mean())]

@@ -176,15 +176,15 @@ def with_flipped_labels(
     The attackers' samples are appended as copies, with each label y replaced by classes − 1 − y.
     `parts` has the indices of each peer's samples in the original data set.
     """
-    chosen = [torch.arange(len(dataset.y_train))]
+    indices = [torch.arange(len(dataset.y_train))]
     y = [dataset.y_train]
     new_parts = list(parts)
     end = len(dataset.y_train)
     for peer in sorted(set(attackers)):
         own_part = parts[peer]
-        chosen.append(own_part)
+        indices.append(own_part)
         y.append(flip_labels(dataset.y_train[own_part], dataset.classes))
         new_parts[peer] = torch.arange(end, end + len(own_part))
         end += len(own_part)
-    x = select(dataset.x_train, torch.cat(chosen))
+    x = select(dataset.x_train, torch.cat(indices))
     return replace(dataset, x_train=x, y_train=torch.cat(y)), new_parts

@@ -357,15 +357,15 @@ class Lockstep:
         ]
         return torch.cat(rows)
 
-    def _as_copied(self, messages: Tensor, buffers: int) -> Tensor:
+    def _as_copied(self, messages: Tensor, exact_count: int) -> Tensor:
         """Let each present peer send its changes, and return the updated public copies.
 
-        The row of an absent peer is its unchanged message. The last `buffers` values of a message
-        are sent uncompressed.
+        The row of an absent peer is its unchanged message. The last `exact_count` values of a
+        message are sent uncompressed.
         """
         gossip = self._job.gossip
         values = messages.shape[1]
-        top_k = TopK(values, exact=buffers, fraction=gossip.sent_fraction, wire=gossip.wire)
+        top_k = TopK(values, exact=exact_count, fraction=gossip.sent_fraction, wire=gossip.wire)
         self._top_k = top_k
         sent = messages.clone()
         for peer in self.present:

@@ -439,7 +439,7 @@ def _check_async_conditions(conditions: Conditions) -> None:
         )
 
 
-def _mixes_whole_messages(traits: Traits) -> bool:
+def _runs_with_liars(traits: Traits) -> bool:
     """Gradient tracking has no robust rule, but may be run with liars for comparison."""
     is_gradient_tracking = traits.keeps_sum and not traits.pushes
     return traits.robust or is_gradient_tracking
@@ -447,10 +447,10 @@ def _mixes_whole_messages(traits: Traits) -> bool:
 
 def _check_liars(job: Job, liars: Liars) -> None:
     fits = job.training.mode == "sync" and job.algorithm.weighting != "quality"
-    if liars.active and not (fits and _mixes_whole_messages(job.traits)):
+    if liars.active and not (fits and _runs_with_liars(job.traits)):
         raise LearnerError(
             "job", "liars need a sync job without weighting by quality, and one of the algorithms"
-            f" {those(_mixes_whole_messages)}; leave [liars] out, or use one of them",
+            f" {those(_runs_with_liars)}; leave [liars] out, or use one of them",
         )  # fmt: skip
 
 

@@ -43,10 +43,10 @@ class Sites:
         # The size that each peer announces when it joins.
         self._claims = [sizes.announced(job, len(part)) for part in parts]
         self._announced: dict[int, int] = {}  # the claims of the peers that have joined
-        self._outside: dict[int, int] = {}  # with negative keys
+        self._added_liars_claims: dict[int, int] = {}  # with negative keys
         self._counted: dict[int, int] = {}  # the sizes as they count, after any limit on claims
         if liars.active and job.robust.active:
-            self._outside = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
+            self._added_liars_claims = dict.fromkeys(range(-liars.each, 0), sizes.MAX_RECORDS)
             for peer in liars.peers:
                 self._claims[peer] = sizes.MAX_RECORDS
 
@@ -57,7 +57,7 @@ class Sites:
         if not sizes.are_announced(self._job):
             return
         self._announced |= {peer: self._claims[peer] for peer in peers}
-        self._counted = sizes.counted(self._job, self._announced | self._outside)
+        self._counted = sizes.counted(self._job, self._announced | self._added_liars_claims)
         if weights is not None and sizes.weighs_records(self._job):
             weights.set_sizes(self._counted)
 

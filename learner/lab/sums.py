@@ -99,9 +99,9 @@ class MaskedSums(Lockstep):
         """Send no model, because all members have the same one after every round."""
         return 0
 
-    def _advance_conditions(self, time: int) -> None:
-        self._schedule_round = time
-        self._join_and_leave(*self._faults.churn(time))
+    def _advance_conditions(self, schedule_round: int) -> None:
+        self._schedule_round = schedule_round
+        self._join_and_leave(*self._faults.churn(schedule_round))
         self._known_members.update(self.present)
 
     def _bootstrap(self, peer: int, newcomers: set[int]) -> None:
