@@ -178,10 +178,10 @@ def _cause(scores: Scores, training_loss: float | None, job: Job) -> Remedy:
     if job.privacy.active:
         cause = "it learns too little under the noise of privacy"
         return _because(cause, "raise privacy.epsilon", page=LESS_NOISE)
-    other = "try ten times the rate"
+    second_change = "try ten times the rate"
     if job.optimizer.penalty and not job.trains_script:
-        other = f"set optimizer.penalty = {job.optimizer.penalty / ADVICE_FACTOR:g}"
-    change = f"{lower_rate}, or {other}. If neither helps, {NO_SIGNAL}"
+        second_change = f"set optimizer.penalty = {job.optimizer.penalty / ADVICE_FACTOR:g}"
+    change = f"{lower_rate}, or {second_change}. If neither helps, {NO_SIGNAL}"
     return _because("it has learnt hardly anything", change, page=NO_SIGNAL)
 
 

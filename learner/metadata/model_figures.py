@@ -67,13 +67,13 @@ def _text(model: Figures) -> str:
     figures = model["figures"]
     constant = model["constant"]
     unit = model["unit"]
-    words: list[str] = []
+    phrases: list[str] = []
     for name in dict.fromkeys(name for name in (model["main"], "accuracy") if name in figures):
-        word = f"{title_of(name, model['event'])} {shown(name, figures[name], unit)}"
+        phrase = f"{title_of(name, model['event'])} {shown(name, figures[name], unit)}"
         if name in constant:
-            label = "" if words else "constant answer "  # only the first metric has the label
-            word += f" ({label}{shown(name, constant[name], unit)})"
-        words.append(word)
+            label = "" if phrases else "constant answer "  # only the first metric has the label
+            phrase += f" ({label}{shown(name, constant[name], unit)})"
+        phrases.append(phrase)
     records = f"{model['records'] or 'the'} held-out record"
     if model["records"] != 1:
         records += "s"
@@ -82,7 +82,7 @@ def _text(model: Figures) -> str:
         if model["groups"] != 1:
             records += "s"
     how = {OTHER: " that did not choose it", SAME: f"; {TOO_GOOD}"}.get(model["chosen_on"], "")
-    return f"{', '.join(words)} on {records}{how}".lstrip()
+    return f"{', '.join(phrases)} on {records}{how}".lstrip()
 
 
 def about_export(path: Path, *, wanted: str, not_chosen: str = "") -> ExportNotes:
