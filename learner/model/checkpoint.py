@@ -248,10 +248,10 @@ def _save_file(tensors: dict[str, Tensor], path: Path, metadata: dict[str, str])
     try:
         safetensors.torch.save_file(tensors, path, metadata)
     except safetensors.SafetensorError as error:
-        number = re.search(r"os error (\d+)", str(error))
-        if number is None:
+        match = re.search(r"os error (\d+)", str(error))
+        if match is None:
             raise OSError(str(error)) from error
-        raise system_error(int(number[1])) from error
+        raise system_error(int(match[1])) from error
 
 
 def _sort_metadata(path: Path) -> None:

@@ -142,11 +142,11 @@ def load(
         forms = {name: _form_in_header(entry) for name, entry in header.items()}
         # `names` maps each of the model's names to the name that this tensor has in the file.
         names = names_in_file(forms, expected)
-        file_forms = {name: forms[there] for name, there in names.items()}
+        file_forms = {name: forms[file_name] for name, file_name in names.items()}
         if not may_have_more:
             # Add the file's surplus tensors, so that they are reported as mismatches.
-            others = forms.keys() - {*names.values(), COUNTER}
-            file_forms |= {name: forms[name] for name in forms if name in others}
+            surplus = forms.keys() - {*names.values(), COUNTER}
+            file_forms |= {name: forms[name] for name in forms if name in surplus}
         _refuse_mismatches(path, file_forms, expected, any_float=True)
         _refuse_gaps(path, header, os.fstat(file.fileno()).st_size - start)
         # Read each tensor in the file's dtype, which `stored` describes without taking memory.
@@ -154,8 +154,8 @@ def load(
         for name, like in expected.items():
             stored = torch.empty(like.shape, dtype=_TYPES[str(file_forms[name][0])], device="meta")
             offsets = header[names[name]].get("data_offsets")
-            read = _tensor(file, path, start, offsets, stored, _no_safetensors)
-            tensors[name] = read.to(like.dtype)
+            values = _tensor(file, path, start, offsets, stored, _no_safetensors)
+            tensors[name] = values.to(like.dtype)
     _refuse_values(path, tensors, expected)
     return tensors
 
@@ -283,23 +283,23 @@ def _opened(path: Path) -> IO[bytes]:
         # ELOOP is the error with which `open_no_link` refuses a symbolic link.
         if error.errno != errno.ELOOP:
             if os.path.isdir(path):  # Windows cannot open folders
-                raise _not_plain(path) from None
+                raise _not_regular(path) from None
             raise
         raise LearnerError(
             "disk", Message(f"{path} is a symbolic link", "name the file that it points to")
         ) from None
-    file = os.fdopen(descriptor, "rb") if _is_plain(descriptor) else None
+    file = os.fdopen(descriptor, "rb") if _is_regular(descriptor) else None
     if file is None:
         os.close(descriptor)
-        raise _not_plain(path)
+        raise _not_regular(path)
     return file
 
 
-def _not_plain(path: Path) -> LearnerError:
+def _not_regular(path: Path) -> LearnerError:
     return LearnerError("disk", f"{path} is a folder or a device, not a safetensors file")
 
 
-def _is_plain(descriptor: int) -> bool:
+def _is_regular(descriptor: int) -> bool:
     return stat.S_ISREG(os.fstat(descriptor).st_mode)
 
 
@@ -391,8 +391,8 @@ def _refuse_values(
     models. The model's own constants, such as masks, may be infinite. Also refuse tied tensors that
     differ in the file."""
     floats = {name: tensor for name, tensor in tensors.items() if tensor.is_floating_point()}
-    infinite = [name for name, t in floats.items() if not bool(torch.isfinite(t.float()).all())]
-    broken = [name for name in infinite if not torch.equal(floats[name], expected[name].cpu())]
+    not_finite = [name for name, t in floats.items() if not bool(torch.isfinite(t.float()).all())]
+    broken = [name for name in not_finite if not torch.equal(floats[name], expected[name].cpu())]
     if broken:
         names = ", ".join(broken[:MAX_LISTED])
         raise LearnerError("model", f"{path} holds NaN, infinity or more than float32 in {names}")

@@ -42,12 +42,16 @@ def _candidate_mappings(
     while prefix := next((p for p in PREFIXES if all(n.startswith(p) for n in known)), None):
         if not known:  # without names, every prefix would match for ever
             return
-        known = {name.removeprefix(prefix): there for name, there in known.items()}
+        known = {name.removeprefix(prefix): stored_name for name, stored_name in known.items()}
         yield known
     # Last, ignore prefixes anywhere in a name. That matches wrapped layers inside the model, and
     # scripts' models that earlier releases have exported.
-    short = {compared_name(name): name for name in stored}
-    own = {compared_name(name) for name in wanted}
+    stored_by_short = {compared_name(name): name for name in stored}
+    wanted_short = {compared_name(name) for name in wanted}
     # That is safe only if no two names become equal.
-    if len(short) == len(stored) and len(own) == len(wanted):
-        yield {name: short[compared_name(name)] for name in wanted if compared_name(name) in short}
+    if len(stored_by_short) == len(stored) and len(wanted_short) == len(wanted):
+        yield {
+            name: stored_by_short[compared_name(name)]
+            for name in wanted
+            if compared_name(name) in stored_by_short
+        }
