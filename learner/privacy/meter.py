@@ -57,8 +57,8 @@ class Meter:
         `sent` has the losses under the sent model, and `around` the losses under the average model.
         Each is a pair: float32 [m] for the training records, and [n] for the held-out ones.
         """
-        for score, own, average in zip(self._scores, sent, around, strict=True):
-            score += average - own
+        for score, sent_losses, average_losses in zip(self._scores, sent, around, strict=True):
+            score += average_losses - sent_losses
         self._messages += 1
         return self._result()
 
