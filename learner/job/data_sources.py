@@ -15,7 +15,7 @@ from pathlib import Path
 
 from learner.job.references import is_code_reference
 
-OWN = "own"  # each peer's own data; a peer without data cannot train
+OWN = "own"
 # torchvision's data sets, each with the folder of its files below the setting `data.dir`.
 TORCHVISION = {
     "mnist": "MNIST/raw",
@@ -65,7 +65,6 @@ def source_of(text: str) -> str:
     csv:ward.csv.
     """
     kind = text.partition(":")[0]
-    # The text is a complete source already, or is empty.
     if is_source_name(text) or kind in PATHS or is_code_reference(text) or not text:
         return text
     path = Path(file_and_selector(text)[0]).expanduser()
@@ -74,8 +73,7 @@ def source_of(text: str) -> str:
         return f"npz:{text}"
     if path.is_dir():
         return f"csv:{text}" if parquet_files(path) else f"folder:{text}"
-    # A table may be compressed, as in ward.csv.gz, so look at the last two extensions. Any
-    # compressed file is taken for a table. Other text is returned as it is.
+    # A table may be compressed, as in ward.csv.gz. Any compressed file is taken for a table.
     return f"csv:{text}" if TABLES & {*suffixes[-2:]} or PACKED & {*suffixes[-1:]} else text
 
 
@@ -86,7 +84,7 @@ def parquet_files(folder: Path) -> list[Path]:
     Such a folder has only Parquet files and the files of BESIDE_PARQUET. It may have subfolders
     called COLUMN=VALUE, such as year=2024, as Spark writes them.
     """
-    parts = []
+    paths = []
     for parent, subfolders, files in os.walk(folder, followlinks=True):
         subfolders[:] = [name for name in subfolders if not _is_bookkeeping(name)]
         if not all("=" in name and os.access(Path(parent, name), os.R_OK) for name in subfolders):
@@ -95,12 +93,11 @@ def parquet_files(folder: Path) -> list[Path]:
             if _is_bookkeeping(name):
                 continue
             if name.lower().endswith((".parquet", ".parq", ".pq")):
-                parts.append(Path(parent, name))
+                paths.append(Path(parent, name))
             elif not name.lower().endswith(BESIDE_PARQUET):
                 return []
-    # Sort by the paths' components, which are strings. Path objects would ignore case on Windows,
-    # and give another order there.
-    return sorted(parts, key=lambda path: path.parts)
+    # Path objects would sort differently on Windows, where they ignore case.
+    return sorted(paths, key=lambda path: path.parts)
 
 
 def _is_bookkeeping(name: str) -> bool:
@@ -163,9 +160,7 @@ def is_local(source: str) -> bool:
 
 
 def upload_with(path: str | Path) -> Path | None:
-    """If an absolute path is inside an *upload*, return the upload's folder, else None. An upload
-    is a copy of data that the user has made through the page.
-    """
+    """If an absolute path is inside an upload, return the upload's folder, else None."""
     # An upload's folder is …/uploads/ followed by 32 hex digits.
     match = re.match(r".*?[/\\]uploads[/\\][0-9a-f]{32}(?=[/\\]|$)", str(path), re.DOTALL)
     return Path(match[0]) if match else None

@@ -97,7 +97,7 @@ class Conditions:
                 yield f"cuts: there is no peer {min(unknown)}: peers go from 0 to {count - 1}"
 
     def _impossible_churn(self, count: int) -> Iterator[str]:
-        """Check the form of `joins`, `leaves` and `absent`. Stops at the first mistake."""
+        """Yield only the first mistake, because each check relies on those before it."""
         events: list[Event] = [("joins", event) for event in self.joins]
         events += [("leaves", event) for event in self.leaves]
         if any(len(event) != 2 or event[0] < 1 for _, event in events):
@@ -113,19 +113,16 @@ class Conditions:
         yield from self._impossible_order(events, count)
 
     def _impossible_order(self, events: list[Event], count: int) -> Iterator[str]:
-        """Replay the joins and leaves in order. Only an absent peer can join, only a present peer
-        can leave, and at least one peer must always be present.
-        """
         present = set(range(count)) - set(self.absent)
         if not present:
             yield "absent: at least one peer must be present at the start"
             return
         # Within a round, peers join before others leave (`Faults.churn`).
-        for word, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
-            if (peer in present) == (word == "joins"):
-                hint = "; list it in absent, or let it leave before" if word == "joins" else ""
-                state = "already present" if word == "joins" else "not present"
-                yield f"{word}: peer {peer} is {state} in round {at}{hint}"
+        for action, (at, peer) in sorted(events, key=lambda event: (event[1][0], event[0])):
+            if (peer in present) == (action == "joins"):
+                hint = "; list it in absent, or let it leave before" if action == "joins" else ""
+                state = "already present" if action == "joins" else "not present"
+                yield f"{action}: peer {peer} is {state} in round {at}{hint}"
                 return
             present ^= {peer}  # adds the peer if it joins, and removes it if it leaves
             if not present:
@@ -144,9 +141,9 @@ class Faults:
 
     def churn(self, round: int) -> tuple[list[int], list[int]]:
         """The peers that join and those that leave before a round. Updates `present`."""
-        chosen = self._conditions
-        joined = [p for at, p in chosen.joins if at == round and p not in self.present]
-        left = [p for at, p in chosen.leaves if at == round and p in self.present]
+        conditions = self._conditions
+        joined = [p for at, p in conditions.joins if at == round and p not in self.present]
+        left = [p for at, p in conditions.leaves if at == round and p in self.present]
         self.present = sorted((set(self.present) | set(joined)) - set(left))
         return joined, left
 
@@ -167,9 +164,9 @@ class Faults:
 
     def next_change(self, round: int) -> int | None:
         """The first later round before which a peer joins or leaves, or a cut ends."""
-        chosen = self._conditions
-        rounds = [at for at, _ in chosen.joins + chosen.leaves] + [
-            cut[1] + 1 for cut in chosen.cuts
+        conditions = self._conditions
+        rounds = [at for at, _ in conditions.joins + conditions.leaves] + [
+            cut[1] + 1 for cut in conditions.cuts
         ]
         return min((at for at in rounds if at > round), default=None)
 
@@ -180,22 +177,19 @@ class Faults:
     def failed(self, weights: Round, round: int) -> set[tuple[int, int]]:
         """Draw the transfers of a round that fail, as (receiver, sender)."""
         conditions = self._conditions
-        # A transfer crosses a cut if exactly one of its two peers is cut off (`apart`).
         missing: set[tuple[int, int]] = set()
+        # A transfer crosses a cut if exactly one of its two peers is cut off (`apart`).
         for first, last, *apart in conditions.cuts:
             if first <= round <= last:
                 missing |= {pair for pair in _pairs(weights) if len({*apart} & {*pair}) == 1}
-        # A late peer neither sends nor receives.
         if late := self.late():
             missing |= {pair for pair in _pairs(weights) if not late.isdisjoint(pair)}
-        # One draw for each pair of neighbours: both directions fail together.
-        if conditions.loss:
+        if conditions.loss:  # both directions fail together
             links = sorted({(min(pair), max(pair)) for pair in _pairs(weights)})
             lost = self._toss(conditions.loss, len(links)).tolist()
             for (first_peer, second_peer), fails in zip(links, lost, strict=True):
                 if fails:
                     missing |= {(first_peer, second_peer), (second_peer, first_peer)}
-        # One draw for each direction.
         if conditions.one_way_loss:
             links = sorted(_pairs(weights))
             lost = self._toss(conditions.one_way_loss, len(links)).tolist()
