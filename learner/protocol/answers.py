@@ -28,9 +28,7 @@ class Answered:
 
     @classmethod
     def of_rows(cls, rows: Sequence[Mapping[str, Any]]) -> Answered:
-        """Build the columns from one dict for each record. This is the inverse of `rows`. There
-        must be at least one row.
-        """
+        """The inverse of `rows`. There must be at least one row."""
         record, answer, right = (
             [row[key] for row in rows] for key in ("record", "answer", "right")
         )

@@ -4,11 +4,11 @@ A frame has four sections:
 - a prefix with the lengths of the next three sections;
 - the small parts of the payload, as raw bytes;
 - the message (the *header*), in msgpack;
-- the `Notes`, in msgpack, which say where in shared memory the large parts are (`loans`).
+- the `Notes`, in msgpack, which say where in shared memory the large parts are (`loans`). So no
+  byte of a model passes through the daemon's event loop.
 
 The descriptors of the shared memory come with the prefix; on Windows, the notes have handles in
-their place. So no byte of a model passes through the daemon's event loop. This module has the
-framing and the learner's blocking I/O; the daemon reads and writes the same frames with Trio.
+their place. The learner uses `Channel`. The daemon reads and writes the same frames with Trio.
 """
 
 from __future__ import annotations
@@ -26,14 +26,13 @@ from learner.protocol.messages import Message, decode, encode
 from learner.protocol.shared_memory import Payload, close_all
 
 PREFIX = struct.Struct("!QII")
-# A message has the weights of a few thousand neighbours at most. The payload limit only detects a
-# desynchronised stream: no model here has 64 GiB.
 MAX_HEADER_BYTES = 1 << 24  # a job with all its columns has up to 8 MB
-MAX_PAYLOAD_BYTES = 1 << 36
+MAX_PAYLOAD_BYTES = 1 << 36  # only detects a desynchronised stream: no model here has 64 GiB
 THIS_PROCESS = 0  # in place of a process id, where both ends are in one process
 
 Buffer = bytearray | memoryview  # writable
-Received = Buffer | tuple[Buffer, ...]  # a payload, in several parts if some are shared
+# A payload. If all its parts were small, they arrive joined in one buffer.
+Received = Buffer | tuple[Buffer, ...]
 
 
 class ChannelClosed(EOFError):
@@ -41,7 +40,7 @@ class ChannelClosed(EOFError):
 
 
 def as_parts(payload: Sequence[Payload]) -> list[memoryview]:
-    """A payload as bytes, without its empty parts."""
+    """Return a view of the bytes of each part that is not empty."""
     return [memoryview(part).cast("B") for part in payload if len(part)]
 
 

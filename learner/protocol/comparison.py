@@ -22,9 +22,10 @@ class Request:
     config: dict[str, str]  # the hyperparameters that were given with --set
     job: dict[str, Any]  # the job's settings, as the user wrote them
     seeds: tuple[int, ...]
-    uplink_mbit: float = 0.0  # each owner's upload speed in Mbit/s; 0 if it is not given
-    wants_curves: bool = False  # whether the results should have learning curves
-    folder: str = ""  # for the mirrors (`gossipd.trial`); '' to run in the current folder
+    uplink_mbit: float = 0.0  # each owner's upload speed; 0 if it is not given
+    wants_curves: bool = False  # see `Result.curve`
+    # Where each owner gets a folder for what it writes (`gossipd.trial`); '' for the current one.
+    folder: str = ""
 
     @classmethod
     def from_json(cls, text: str) -> Request:

@@ -30,8 +30,8 @@ class Configure:
     accomplices: tuple[str, ...] = ()  # the other attackers
     posted: str = ""  # the job's text as it was submitted, for the checkpoints
     # The earlier runs to continue from if this run has no checkpoint, in order of preference. Each
-    # entry is (folder, digest of the model's layout, whether to continue the whole training at its
-    # round). If the last item is false, only the weights are loaded, and the round is 0.
+    # entry is (folder, digest of the model's layout, continues_training). With continues_training,
+    # the whole training state and the round are restored. Otherwise only the weights are loaded.
     earlier: tuple[tuple[str, str, bool], ...] = ()
     script_socket: str = ""  # where training scripts attach
     device: str = "cpu"  # the setting learner.device
@@ -40,16 +40,14 @@ class Configure:
     own: dict[str, Any] = field(default_factory=dict)
     # A metric in an exported model must rest on at least this many records (share.least_records).
     least_records: int = 0
-    bases: str = ""  # the folder of bases
+    bases: str = ""  # the folder with the pretrained models
     # This peer's site in a study, if the site has its own intercept or baseline hazard.
     site: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Configured:
-    """The learner is ready. Payload: a JSON description of the model's tensors and of the inputs
-    (`learner.protocol.tensors`).
-    """
+    """The learner is ready. Payload: the model's description (`learner.protocol.tensors`)."""
 
     layout: str  # the digest of the parameters' names, shapes and dtypes
     layout_text: str  # for display: '6 tensors, 9,098 values'
@@ -65,7 +63,7 @@ class Configured:
     continues: str  # the earlier run that this one continues, or ''
     device: str = ""  # the device that trains the model; '' if a script chooses it
     device_warning: OwnerMessage = NO_MESSAGE  # set if the CPU trains in place of a GPU
-    facts: str = ""  # a digest of what the inputs mean, where the job does not define that
+    facts: str = ""  # one digest of the facts that the job does not fix (`tensors.digest`)
     notes: tuple[str, ...] = ()  # remarks about the data, for the owner
     merge_bytes: int = 0  # the size of a message in the merge
     # With gossip.wire sparse: a digest of the initial model. The neighbours' copies of this peer's
@@ -75,7 +73,7 @@ class Configured:
     # Whether another version of the preparation would give other inputs.
     depends_on_preparation: bool = False
     fingerprint: str = ""  # a digest of this peer's records and their split; it is never sent
-    test_groups: int = 0  # the number of held-out groups of records, or else of records
+    test_groups: int = 0  # like `test_samples`, but a group of records counts as one
     data_since: int = 0  # the round after which the data last changed in this run, or 0
     data_changed: str = ""  # describes that change for the owner, or is ''
     frozen: str = ""  # the digest of the frozen weights (`gossipd.script.model.frozen`)

@@ -11,9 +11,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class OfferMerge:
-    """Return the model to send in one step of the merge. Answered by MergeOffered, whose payload is
-    the model, followed by any forged messages.
-    """
+    """Return the model to send. Answered by MergeOffered."""
 
     step: int
     # For a simulated attacker: the neighbours that get forged messages.
@@ -22,7 +20,7 @@ class OfferMerge:
 
 @dataclass(frozen=True, slots=True)
 class MergeOffered:
-    """The reply to OfferMerge."""
+    """The reply to OfferMerge. Payload: the model, followed by any forged messages."""
 
     # A few numbers that summarize the model. Peers estimate the distance between their models from
     # these numbers (`learner.exchange.merging`).
@@ -52,8 +50,7 @@ class Merged:
 
 @dataclass(frozen=True, slots=True)
 class Finish:
-    """After the last round, call the algorithm's `finish` hook, unless that was done already
-    (`learner.algorithms.finishing`). Answered by Finished."""
+    """Call the algorithm's `finish` hook, unless that was done already. Answered by Finished."""
 
 
 @dataclass(frozen=True, slots=True)

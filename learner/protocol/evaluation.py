@@ -1,7 +1,4 @@
-"""Commands that use the held-out records, and their replies.
-
-Evaluate measures the model. Judge measures whether a neighbour's messages help or harm it.
-"""
+"""Commands that use the held-out records, and their replies."""
 
 from __future__ import annotations
 
@@ -13,8 +10,8 @@ from typing import Any, cast
 class Evaluate:
     """Evaluate the current model on the held-out data. Answered by Evaluated.
 
-    With `if_changed`, the last evaluation is reused if the weights are the same, and a script is
-    not evaluated while it trains newer weights.
+    With `if_changed`, the last evaluation is reused if the weights are the same. If they are not,
+    and a script is in its turn, nothing is measured: the script has newer weights than the learner.
     """
 
     if_changed: bool = False
@@ -26,24 +23,23 @@ class Scores:
     """Metrics that gossipd computes from a model's outputs on the held-out records.
 
     Each dictionary of metrics has `accuracy`, `loss` and the task's metrics, as far as its records
-    allow them. A script's own metrics are not included.
+    allow them. The key `records` has their number. A script's own metrics are not included.
     """
 
     main: str  # the name of the metric that matters most
     event: str = ""  # the positive class, to which sensitivity refers
     unit: str = ""  # the unit of the predicted column
     groups: int = 0  # the number of groups of records; a record without a group counts as one
-    # The metrics on all held-out records. The key `records` has their number.
-    all: dict[str, float] = field(default_factory=dict)
-    constant: dict[str, float] = field(default_factory=dict)  # the constant answer's metrics
-    # The held-out records are split in two halves: `choosing` selects the best model, and
-    # `reporting` gives unbiased metrics of it. Each dictionary also has the key `records`. All
-    # three are empty if the records are too few to be split.
+    all: dict[str, float] = field(default_factory=dict)  # on all held-out records
+    # The constant answer's metrics on the same records, without the key `records`.
+    constant: dict[str, float] = field(default_factory=dict)
+    # The metrics on the choosing and the reporting half. All three are empty if the records are too
+    # few to be split.
     choosing: dict[str, float] = field(default_factory=dict)
     reporting: dict[str, float] = field(default_factory=dict)
     reporting_constant: dict[str, float] = field(default_factory=dict)
-    # For the keys "all", "choosing" and "reporting": the number of groups, followed by the number
-    # of groups in each class.
+    # For the keys "all", "choosing" and "reporting": the number of groups, and then their number in
+    # each class. For example, (50, 42, 8).
     counts: dict[str, tuple[int, ...]] = field(default_factory=dict)
     # How much better the model is than the constant answer, in standard errors
     # (`gossipd.tasks.lead`).
@@ -89,12 +85,12 @@ class Judge:
 
 @dataclass(frozen=True, slots=True)
 class Judged:
-    """The reply to Judge: the effect of one neighbour's messages on this peer's model."""
+    """The reply to Judge."""
 
     peer: str = ""  # the neighbour; '' if there was nothing to compare
     verdict: str = UNSURE
-    # The mean increase in the probability of the right answer. For regression and for training
-    # scripts, it is the relative decrease of the loss.
+    # How much the neighbour's messages raise the mean probability of the right answer. For
+    # regression and for scripts, it is the relative decrease of the loss.
     gain: float = 0.0
     error: float = 0.0  # half the width of the gain's 95 % confidence interval
     rounds: int = 0  # the number of rounds over which the gain is averaged

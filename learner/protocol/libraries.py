@@ -1,4 +1,4 @@
-"""Detects an installation without PyTorch, which can only relay, and has the message for it."""
+"""Detects an installation without PyTorch, which can only relay."""
 
 from importlib.util import find_spec
 

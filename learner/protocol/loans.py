@@ -1,18 +1,16 @@
 """Passes large payloads between the daemon and its learner in shared memory. No I/O.
 
-Each part of a frame's payload travels by one of three *routes*:
-- a small part is copied into the frame;
-- a pool's segment is *lent*: the other process reads it, and keeps it mapped for the next loan;
-- any other part is copied to a new segment, which is *given* to the other process for good.
-
-An example of a loan: the first frame with segment 7 says FIRST_LENT and brings its descriptor. The
-receiver maps and reads the segment, and a later frame of the receiver has 7 in `returned`. The next
-loan of that segment says only LENT.
+Each part of a frame's payload travels by one of five *routes*:
+- IN_FRAME: a small part is copied into the frame;
+- FIRST_LENT: a pool's segment is *lent*, with its descriptor. The other process maps and reads it,
+  and keeps it mapped for the next loan;
+- LENT: such a segment is lent again, and needs no descriptor;
+- SHOWN: the part is a segment that the sender has borrowed from the receiver;
+- GIVEN: any other part is copied to a new segment, which the other process may keep.
 
 Rules kept here:
 - a lent segment stays out of its pool until the borrower's last view of it is gone. The borrower
   reports that in its next frame. So no process overwrites what the other process still reads;
-- a segment's descriptor travels with its first loan only;
 - the borrower unmaps a segment when a frame says that the lender has closed it;
 - a learner may run a job's code, so frames are not trusted: an invalid frame raises ValueError.
 """
@@ -40,16 +38,14 @@ MAX_DESCRIPTORS = 200
 # Each mapping uses up a descriptor. Beyond this number, segments are copied instead of lent.
 MAX_MAPPED = 256
 
-# How a part travels. For IN_FRAME and GIVEN, the frame also has the part's size in bytes; for the
-# others, it has the segment's number. FIRST_LENT is a loan that brings the descriptor. A SHOWN part
-# is in a segment that the sender has borrowed from the receiver.
 IN_FRAME, GIVEN, FIRST_LENT, LENT, SHOWN = range(5)
 
 
 class Notes(NamedTuple):
     """What a frame says about shared memory."""
 
-    parts: Sequence[tuple[int, int]] = ()  # for each part: (how it travels, size or segment)
+    # For each part: (route, size in bytes) for IN_FRAME and GIVEN, else (route, segment's number).
+    parts: Sequence[tuple[int, int]] = ()
     returned: Sequence[int] = ()  # the receiver's segments that the sender no longer reads
     closed: Sequence[int] = ()  # the sender's segments that it has closed
     handles: Sequence[int] = ()  # on Windows, in place of descriptors (`gossipd.system.channels`)
@@ -94,7 +90,6 @@ class Loans:
         except BaseException:
             close_all(descriptors)
             raise
-        # Also report the borrowed segments that were released, and the own ones that were closed.
         returned = [self._returned.popleft() for _ in range(len(self._returned))]
         closed = [number for number, segment in self._known.items() if segment.descriptor is None]
         for number in closed:
@@ -111,8 +106,6 @@ class Loans:
         parts = []
         next_descriptors = iter(descriptors)
         try:
-            # `number` is a size for IN_FRAME and GIVEN, and otherwise a segment's number. The
-            # descriptors are in the order of the parts that need one.
             for route, number in notes.parts:
                 if route == IN_FRAME:
                     parts.append(in_frame[:number])
@@ -139,7 +132,6 @@ class Loans:
         self._mapped = {}
 
     def _route(self, part: memoryview) -> int:
-        """Decide how a part travels: IN_FRAME, GIVEN, FIRST_LENT, LENT or SHOWN."""
         if part.nbytes < SHARED_BYTES:
             return IN_FRAME
         if (segment := segment_of(part)) is None or not segment.is_lent:
@@ -168,7 +160,6 @@ class Loans:
         return segment.number
 
     def _shared_part(self, route: int, number: int, descriptors: Iterator[int]) -> memoryview:
-        """Return a view of a received part that is in shared memory."""
         if route == SHOWN:
             return self._lent[number][-1]
         if route == GIVEN:
@@ -178,7 +169,6 @@ class Loans:
                 raise ValueError(f"more than {MAX_MAPPED} segments are lent")
             self._mapped[number] = Segment(mmap.mmap(next(descriptors), 0), None, number)
         returned = self._returned  # capturing `self` would keep all other segments alive
-        # When the last view of this loan is gone, the callback notes it for the next frame.
         return lease(self._mapped[number], lambda segment: returned.append(segment.number))
 
 

@@ -25,9 +25,8 @@ def mask_streams(
     """Return a pair for each other member: whether this member adds their common mask, and the
     stream that generates the mask.
 
-    `secret` is this member's private key, `keys` has all members' public keys, and `own` is this
-    member's index in `keys`. `name` identifies the sum. A secret must never mask different values
-    under the same `name`.
+    `own` is this member's index in the public `keys`. `name` identifies the sum. A `secret` must
+    never mask different values under the same `name`.
 
     Raises ValueError for an invalid key, including a point of small order, whose shared secret is
     public (RFC 7748, 6.1).

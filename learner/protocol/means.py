@@ -34,10 +34,11 @@ ITEM_BYTES = {
 }
 PADDING_BYTES = 8 * MAX_MEMBERS  # so that the last share is as long as the others
 MAX_INTEGER = 2**53  # float64 has all integers up to this one
-# For each type of float, the bits of its last byte that are set in every NaN and infinity.
+# A little-endian float's last byte has its sign (0x80), and the highest bits of its exponent. For
+# each type, these are the bits of that byte which are set in every NaN and infinity.
 EXPONENT_BITS = {"F64": 0x7F, "F32": 0x7F, "BF16": 0x7F, "F16": 0x7C}
 
-# The layout of the values: (type, number of items) for each stretch of one type, in order.
+# The layout of the values, as *runs* of one type: (type, number of items).
 # (("F32", 3), ("I64", 1)) means three floats and then one integer.
 DtypeCounts = tuple[tuple[str, int], ...]
 
@@ -115,9 +116,11 @@ MeanCommand = CheckValues | MaskValues | ReduceShares | OpenMean
 
 
 def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
-    """Return True if the daemon can skip the learner: the command only checks a small payload, and
-    all its values are valid. That takes microseconds without numpy. Floats near the largest finite
-    value give False, so the learner checks them."""
+    """Return whether the command only checks a small payload, whose values are clearly valid.
+
+    The daemon can then skip the learner. This test needs no numpy, and takes microseconds. It
+    cannot tell very large floats from infinity, so it leaves those to the learner.
+    """
     if not isinstance(command, CheckValues | OpenMean) or command.is_masked:
         return False
     if sum(map(len, payload)) >= SHARED_BYTES:
@@ -129,8 +132,6 @@ def passes_plainly(command: MeanCommand, payload: Sequence[Payload]) -> bool:
         run = values[start : start + width * count]
         start += width * count
         if dtype in EXPONENT_BITS:
-            # The numbers are little-endian. So a float's last byte has its sign (0x80), and the
-            # highest bits of its exponent.
             last_bytes = run[width - 1 :: width]
             suspects = range(EXPONENT_BITS[dtype], 0x80)
             if any(byte in last_bytes or byte | 0x80 in last_bytes for byte in suspects):

@@ -4,13 +4,11 @@ The daemon sends one command at a time, and the learner sends exactly one reply.
 the learner first replies with Working. The daemon can then send commands in LOOKS, and continues
 the work with GoOn; the reply to GoOn is the next Working or the result.
 
-Every message can have a payload of raw little-endian float32 bytes. Both processes run the same
-version on one machine and the socketpair is private, so the decoder only detects programming
-errors. No Trio.
+Numbers in a payload are little-endian. Both processes run the same version on one machine and the
+socketpair is private, so the decoder only detects programming errors. No Trio.
 
-Each subject has a module with its commands and their replies. This module has what all of them
-share (Working, GoOn and Failed), the unions and the codec. It also offers the messages of the
-subjects by name, except those of `sums`, `means` and `records`.
+The other modules of this folder define most messages. This module exports them again, except those
+of `sums`, `means` and `records`.
 """
 
 from __future__ import annotations
@@ -159,7 +157,7 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True)
 class Working:
-    """A progress report during long work. The learner then waits for GoOn.
+    """A progress report during long work.
 
     Before Configured, the learner may be computing the features of records with a base.
     Then `done` and `steps` count records, and `left_s` estimates the remaining seconds.

@@ -35,7 +35,7 @@ class NoiseScheduled:
     rate: float
     steps: int  # the number of steps in a round
     rounds: int  # how many more rounds the privacy limits allow
-    reason: OwnerMessage = NO_MESSAGE  # for the owner, if `rounds` is 0 although no ε was spent
+    reason: OwnerMessage = NO_MESSAGE  # explains why `rounds` is 0, unless the budget is used up
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,8 +67,8 @@ class Attack:
 class Attacked:
     """The reply to Attack (see `learner.privacy.meter`)."""
 
-    # The attack's AUC: how often it tells a training record from a held-out record. 0.5 is blind
-    # guessing. None before the mixing, and if there is nothing to compare.
+    # The attack's AUC for telling training records from held-out ones. None before the mixing, and
+    # if there is nothing to compare.
     right: float | None = None
     error: float = 0.0  # the standard error of the AUC
     members: int = 0  # the number of training records in the attack

@@ -26,10 +26,11 @@ class NearTotal:
     earlier_column: str = ""  # the same for the earlier total
     value: str = ""  # the value of `column` that the total counts, if it counts one
     shows: tuple[str, ...] = ()  # the columns in which the difference reveals those records' values
-    counts_new_records: bool = False  # true if these records are all new and are only counted
+    # True if the differing records are all new, and the total only counts them.
+    counts_new_records: bool = False
 
     def rank(self) -> tuple[bool, bool, int, int]:
-        """Return a key by which the difference that reveals most is the smallest."""
+        """Return a sort key. The total that reveals most comes first."""
         return self.counts_new_records, bool(self.column), self.records, -len(self.shows)
 
 
@@ -55,10 +56,11 @@ class CompareRecords:
     """Compare the records with earlier states of them, after Configure or ReadRows. Answered by
     RecordsCompared.
 
-    Payload: for each earlier state, the two files of hashes from its RecordsCompared, concatenated.
+    A *state* is the site's records at one time. Payload: for each earlier state, the payload of the
+    RecordsCompared that described it.
     """
 
-    sizes_bytes: tuple[tuple[int, ...], ...]  # the sizes of those files, for each state
+    sizes_bytes: tuple[tuple[int, ...], ...]  # for each state, the sizes of its two files
     least_records: int  # the threshold for small cells
 
 

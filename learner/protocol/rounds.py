@@ -3,8 +3,11 @@
 RunLocal takes the local steps and returns this peer's message, usually its model. The daemon
 exchanges messages with the partners, and then sends Mix.
 
-The reference of compressed changes either follows from the joint model, or is a copy of the
-sender's model that the receiver keeps.
+With a plan, a message may have only the changes to a reference. That is one of two things:
+- it follows from the *joint state*: the joint model and the algorithm's state that goes with it
+  (`learner.exchange.joint_state`). `reference_digest` identifies it, and is '' without one;
+- it is a copy of the sender's model that the receiver keeps. `copy_names` has a checksum of each
+  such copy, by sender.
 """
 
 from __future__ import annotations
@@ -29,25 +32,22 @@ class RunLocal:
     restart: bool = False  # whether the set of participating peers has changed since the last round
     lie_to: tuple[str, ...] = ()  # the neighbours for which an attacker forges messages
     rests: bool = False  # whether to take no optimizer step
-    # The training records of all peers, and the number of these peers. Both are 0 if they do not
-    # share their numbers (`learner.job.sizes`).
+    # The total of all peers' sizes, and the number of peers. Both are 0 if the peers do not share
+    # their sizes (`learner.job.sizes`).
     records: int = 0
     sites: int = 0
-    # With training.round_s, peers take different numbers of steps, and each scales its update as if
-    # it had taken this number. 0 if the number is not known.
-    effective_steps: int = 0
+    effective_steps: int = 0  # in rounds by the clock; 0 if the number is not known
     # The turn ends with `round`. If it is planned, LocalDone has no payload, and Encode follows.
     turn: Turn = UNPLANNED
 
 
 @dataclass(frozen=True, slots=True)
 class LocalDone:
-    """The reply to RunLocal: the local work of a round is done.
+    """The reply to RunLocal.
 
     Payload: float32 [1 + len(lie_to), values], the true message and then an attacker's forged
     messages. With gossip.wire topk, the payload is the changes since the last message, or at first
-    the whole copy. Async jobs have no payload here, because their message follows the
-    mixing.
+    the whole public copy. In an async job, the message comes with Mixed instead.
     """
 
     round: int
@@ -66,16 +66,19 @@ class LocalDone:
     steps_s: float = 0.0  # a script's seconds in all steps
     step_s: float = 0.0  # a script's seconds in a typical step
     follows_plan: bool = False  # whether the script supports plans with a span or an overlap
-    reference_digest: str = ""  # for the next changes; '' without a joint model
-    # The names of the kept copies, by sender.
+    reference_digest: str = ""
     copy_names: dict[str, str] = field(default_factory=dict)
-    scaling: Scaling = field(default_factory=Scaling)  # for the partners
-    step_factor: float = 1.0  # by which `scaffold` has multiplied these steps
+    # How `scaffold` shortens this peer's steps. The daemon announces it to the partners.
+    scaling: Scaling = field(default_factory=Scaling)
+    step_factor: float = 1.0  # the factor by which it has shortened this round's steps
 
 
 @dataclass(frozen=True, slots=True)
 class LoadKernels:
-    """Prepare for compressed messages, apart from all measured work. Answered by KernelsLoaded."""
+    """Load the compiled code for compressed messages. Answered by KernelsLoaded.
+
+    This is a command of its own, so that its time does not count in a round's measured times.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +98,7 @@ class TakeJointState:
     """Before Encode, change to the joint state in the payload. Answered by JointStateMoved."""
 
     digest: str  # which the state must have
-    own_share: float  # see `learner.job.agreement.History.own_share`
+    own_share: float  # how much of its own model this peer keeps; 0 except after a network split
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +121,7 @@ class Encode:
 class Encoded:
     """The reply to Encode. Payload: the message."""
 
-    form: Form  # a whole one if the learner lacks the reference for changes
+    form: Form  # the requested form, or a whole message if the learner lacks the reference
     seconds: float
 
 
@@ -136,7 +139,7 @@ class RanAhead:
 
 @dataclass(frozen=True, slots=True)
 class Contribution:
-    """One message of a round."""
+    """Describes one of the messages that Mix averages."""
 
     sender: str
     weight: float
@@ -148,19 +151,19 @@ class Contribution:
 class Mix:
     """Average this peer's message with the neighbours' messages, and update the model.
 
-    Payload: the messages of `others`, and then this peer's earlier message for each of them that is
-    `MinusOwnEarlier`. Answered by Mixed. In an async job, the reply's payload is this peer's new
-    message, as in LocalDone.
+    Payload: the messages of `others`. Then, for each of them with the form `MinusOwnEarlier`, the
+    earlier message of this peer that is subtracted from it. Answered by Mixed.
     """
 
     round: int
     own: Contribution
     others: tuple[Contribution, ...]
-    copies: tuple[str, ...] = ()  # with gossip.wire topk: other neighbours whose copies stay kept
+    # With gossip.wire topk: neighbours outside `others` whose public copies must be kept.
+    copies: tuple[str, ...] = ()
     counts: bool = True  # false if this peer is cut off, and will do the round's work again
     is_alone: bool = False  # true if others have trained the run, but none is mixed in
     judged: str = ""  # the sender whose message a following Judge is about; '' for none
-    scaling: Scaling = field(default_factory=Scaling)  # as the partners have agreed
+    scaling: Scaling = field(default_factory=Scaling)  # the partners' agreed `LocalDone.scaling`
 
     @classmethod
     def of_whole(
@@ -199,21 +202,20 @@ class Mix:
 
 @dataclass(frozen=True, slots=True)
 class Mixed:
-    """The reply to Mix. The *inbox* is the vectors in the payload of Mix."""
+    """The reply to Mix. In an async job, its payload is this peer's next message."""
 
     round: int  # the number of completed rounds
     loss: float | None  # the mean training loss of steps after the mixing; None without any
     change: float | None  # the model's relative change in this round; None unless the job needs it
     seconds: float
-    # The estimated relative consensus distance, sqrt(mean over self and inbox of ||x_j - x̄||²) /
-    # ||x̄||. None if the inbox was empty.
+    # The estimated relative consensus distance, sqrt(mean of ||x_j - x̄||²) / ||x̄||, over this
+    # peer and the senders. None without senders.
     distance: float | None
     # The final weight of each sender, 0 if the robust rule rejected it. None for rules
     # that work coordinate by coordinate.
     weights: Mapping[str, float] | None
     rejected: tuple[str, ...]  # the senders of invalid messages, as with NaN or infinity
-    reference_digest: str = ""  # for the next changes; '' without a joint model
-    # The names of the kept copies, by sender.
+    reference_digest: str = ""
     copy_names: dict[str, str] = field(default_factory=dict)
 
 

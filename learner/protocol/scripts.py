@@ -34,6 +34,6 @@ class TellScript:
 class ScriptTold:
     """The reply to TellScript. Its fields are filled in only for the word ''."""
 
-    is_attached: bool = False  # whether a script is attached
+    is_attached: bool = False
     optimizer: dict[str, str] = field(default_factory=dict)  # the settings of its optimizers
     has_ended: bool = False  # whether the last script has ended its training

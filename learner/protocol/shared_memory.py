@@ -1,7 +1,8 @@
 """Memory that the daemon and its learner share, so that models are not copied between them.
 
-Writing to new pages takes several times as long as writing to used ones, so a pool keeps unused
-segments for reuse. It lends them to the other process (`loans`).
+Writing to new pages takes several times as long as writing to used ones, and mapping a segment
+again takes as long as receiving its data. So a pool keeps unused segments mapped, for reuse. It
+lends them to the other process (`loans`).
 
 A learner has one pool, and the daemon one for each learner. Together they hold the peer's message,
 one message of each neighbour, and earlier own messages that a partner may still fetch.
@@ -46,9 +47,7 @@ class Segment:
 
 
 class Lease:
-    """Marks a buffer as one use of a segment. The use ends when the last view of the buffer is
-    gone.
-    """
+    """The base class of the buffers that `lease` makes, by which `segment_of` recognizes them."""
 
     segment: Segment
 
@@ -56,8 +55,7 @@ class Lease:
 class Pool:
     """Reuses segments for messages: received messages in the daemon, own messages in the learner.
 
-    While the pool is open, it keeps unused segments mapped, because mapping memory again takes as
-    long as receiving the data. It never has more segments than were in use at the same time.
+    It never has more segments than were in use at the same time.
     """
 
     def __init__(self) -> None:
@@ -100,9 +98,11 @@ class Pool:
 
 
 class Pools:
-    """The daemon's memory for what neighbours send, with a new pool for each learner. A learner may
-    run a job's code, and can keep every segment mapped that it was lent. So no such segment may
-    ever hold the bytes of another job."""
+    """The daemon's memory for what neighbours send, with a new pool for each learner.
+
+    A learner may run a job's code, which can go on reading every segment that was ever lent to it.
+    So such a segment must never be reused for another job.
+    """
 
     def __init__(self) -> None:
         self._pools: list[tuple[Callable[[], str], Pool]] = []
@@ -130,8 +130,11 @@ class Pools:
 
 
 def copy_to_give(data: memoryview) -> memoryview:
-    """Copy bytes that are sent once, and never changed. The other process gets this copy itself, so
-    it is freed with that process's last view. Raises OSError without enough memory."""
+    """Copy bytes that are sent once into a segment that the other process may keep.
+
+    Sending it then needs no further copy. The caller must not change it. Raises OSError without
+    enough memory.
+    """
     if len(data) < SHARED_BYTES:
         return memoryview(bytearray(data))
     segment = map_segment(copy_to_new_segment(data), len(data))
@@ -140,7 +143,7 @@ def copy_to_give(data: memoryview) -> memoryview:
 
 
 def map_segment(descriptor: int, size_bytes: int) -> Segment:
-    """Map shared memory. Raises OSError or ValueError, and closes the descriptor."""
+    """Map shared memory. On failure, close the descriptor, and raise OSError or ValueError."""
     try:
         return Segment(map_memory(descriptor, size_bytes), descriptor)
     except (OSError, ValueError):
@@ -173,7 +176,9 @@ def lease(segment: Segment, end: Callable[[Segment], None]) -> memoryview:
 
 @lru_cache(maxsize=16)
 def _lease_type(size_bytes: int) -> Any:
-    """A type whose objects have a buffer and can have a finalizer."""
+    """Make a ctypes array type. Slices of a memoryview keep the array alive, and not the view from
+    which they were cut. So the finalizer must belong to such an array.
+    """
     return type("SizedLease", (ctypes.c_char * size_bytes, Lease), {})
 
 

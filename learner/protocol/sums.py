@@ -39,23 +39,22 @@ class Term:
     member: str  # the member's id
     key: bytes  # its public key for this update
     weight: float  # its weight in the mean
-    exponents: tuple[int, ...]  # bounds on the size of its update (see SumOffered)
+    # No value of its update reaches 2**exponent. There is one exponent for the parameters, one for
+    # averaged buffers, and with scaffold one for the gradients.
+    exponents: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class DescribeJoint:
-    """Return the digest of the joint model, between two rounds or during a round. Answered by
-    JointDescribed.
-    """
+    """Return the digest of the joint model. Answered by JointDescribed."""
 
 
 @dataclass(frozen=True, slots=True)
 class JointDescribed:
-    """The joint model after `round` rounds. `digest` is the SHA-256 of the values that are
-    exchanged, 64 hex digits; it is computed once for each model."""
+    """The reply to DescribeJoint."""
 
-    round: int
-    digest: str
+    round: int  # the number of completed rounds
+    digest: str  # the SHA-256 of the exchanged values, 64 hex digits
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,26 +68,27 @@ class OfferSum:
 
 @dataclass(frozen=True, slots=True)
 class SumOffered:
-    """The description of this peer's update that the group needs before masking."""
+    """The reply to OfferSum."""
 
     key: bytes  # a public key, for this update only
-    # No value of the update reaches 2**exponent. There is one for the parameters, one for averaged
-    # buffers, and with scaffold one for the gradients.
-    exponents: tuple[int, ...]
+    exponents: tuple[int, ...]  # see Term
     digest: str  # of the joint model
     # Whether the update comes from steps on this peer's records. A resting peer or an ended script
     # has an empty update, which does not help to hide the other members' updates.
     counts: bool
     # For the owner: why training the round again would give about the same update. Else ''.
     repeats: str = ""
-    is_held_back: bool = False  # true if the update does not count, but training again may help
+    # True if the update is empty because the guard has discarded it. Training again may then help.
+    is_held_back: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Mask:
-    """Mask the update for `group`, which all members give in the same order, and delete the key,
-    also if there is a problem. The masks depend on `run`, `round`, the group and the digest of the
-    joint model. Answered by Masked."""
+    """Mask the update. Answered by Masked.
+
+    The masks cancel only if all members have the same joint model, and pass the same fields, with
+    `group` in the same order. The private key is deleted, also if there is a problem.
+    """
 
     round: int
     run: str

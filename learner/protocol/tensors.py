@@ -1,8 +1,7 @@
 """Describes a model as JSON, and explains how the models of two peers differ.
 
 The *description* has the names and shapes of the model's tensors, and facts about the data and the
-model. A fact is a name with a list of strings, such as the names of the classes or of the input
-columns. There are two kinds of facts:
+model. Each fact is a name with a list of strings. There are two kinds:
 - a *required* fact is compared in any case;
 - an *optional* fact is compared only if both peers know it. Only a script's model has optional
   facts. An example is "the model's id2label": one script may name its labels, and another may not.
@@ -20,14 +19,11 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from gossipd.script.model import frozen
 
-# The largest description, in bytes. A description of 100,000 tensors takes about 5 MB.
-MAX_BYTES = 16 << 20
+MAX_BYTES = 16 << 20  # a description of 100,000 tensors takes about 5 MB
 MAX_LISTED = 5  # the most differences that a message lists
 MAX_NAME = 80  # the most characters of a name or a value in that message
-# A fact is optional if its name begins with this prefix, as in "the model's id2label".
-OPTIONAL = "the model's "
-# The largest number of optional facts that a model has.
-MAX_OPTIONAL = 24
+OPTIONAL = "the model's "  # the prefix of an optional fact's name
+MAX_OPTIONAL = 24  # the most optional facts of one model
 # The longest result of `meaning`, in characters. Each entry takes 18 characters: 6 for the hash of
 # the name, "=", 10 for the hash of the value, and a space.
 MAX_MEANING = 512
@@ -35,7 +31,6 @@ MAX_MEANING = 512
 # A whole description. It maps the name of a tensor to its shape, and the name of a fact to its
 # strings.
 Tensors = Mapping[str, Sequence[int] | Sequence[str]]
-# Maps the name of a fact to its strings.
 Facts = Mapping[str, Sequence[str]]
 
 
@@ -58,25 +53,22 @@ def digest(facts: Facts) -> str:
 
 
 def meaning(facts: Facts, marks: Sequence[str]) -> str:
-    """Return the per-fact hashes: one for each optional fact, and one for all required facts.
+    """Hash each optional fact by itself, so that a peer can skip those that it does not know.
 
-    The result has entries 'hash of the name=hash of the value', separated by spaces.
+    The result has entries 'hash of the name=hash of the value', separated by spaces. The required
+    facts share one entry, under the empty name.
 
-    Peers compare a script's `marks` (`gossipd.script.model.frozen`) separately, so here it only
-    matters whether there are any. If there are neither optional facts nor `marks`, the result is
-    '', and peers compare the `digest` instead.
+    It is '' if `digest` is enough: for a model without optional facts and without `marks`.
     """
     hash_by_name = {
         name: _hash(list(strings)) for name, strings in facts.items() if _is_optional(name)
     }
     if (hash_by_name or marks) and digest(facts):
-        # Earlier releases compare frozen weights by a fact that holds a sample of their values.
-        # That fact is left out here, because it includes unused weights, and `marks` replace it.
+        # Earlier releases compare frozen weights by a required fact with a sample of their values,
+        # which includes unused weights. Newer peers compare `marks` (`Configured.frozen`) instead.
         without_samples = {
             name: strings for name, strings in facts.items() if name != frozen.SAMPLES_PROPERTY
         }
-        # The required facts share one entry, under the empty name. `digest` skips the optional
-        # facts.
         hash_by_name[""] = _hash(digest(without_samples))
     return " ".join(
         f"{_hash(name)[:6]}={value[:10]}" for name, value in sorted(hash_by_name.items())
@@ -86,8 +78,7 @@ def meaning(facts: Facts, marks: Sequence[str]) -> str:
 def mean_the_same(digests: tuple[str, str], meanings: tuple[str, str]) -> bool:
     """Return whether two models have the same facts, as far as both models know them.
 
-    `digests` has the result of `digest` for each of the two models, and `meanings` has the result
-    of `meaning` for each.
+    The arguments are the two models' results of `digest` and of `meaning`.
     """
     # If a model has no per-fact hashes, only the required facts can be compared. A model without
     # required facts matches any model.
@@ -95,7 +86,6 @@ def mean_the_same(digests: tuple[str, str], meanings: tuple[str, str]) -> bool:
         return digests[0] == digests[1] or not all(digests)
     # Parse each text into {hash of the name: hash of the value}.
     own, other = (dict(entry.partition("=")[::2] for entry in text.split()) for text in meanings)
-    # A fact that the other model lacks counts as equal.
     return all(other.get(name, value) == value for name, value in own.items())
 
 
@@ -129,14 +119,12 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     `where` names the other model's place, such as "in the run". Raises ValueError if the hashes of
     frozen weights cannot be read.
     """
-    # The hashes of the frozen weights are a fact too, but `frozen.difference` compares them, and
-    # only if both models have them.
+    # Two facts describe the frozen weights: their hashes, and for earlier releases a sample of
+    # their values. If both models have hashes, these decide. Otherwise the samples do.
     frozen_hashes = [[*map(str, model.get(frozen.HASHES_PROPERTY, ()))] for model in (here, there)]
     frozen_difference = (
         frozen.difference(frozen_hashes[0], frozen_hashes[1], where) if all(frozen_hashes) else ""
     )
-    # So the loop below never compares these hashes. If both models have them, it also skips the
-    # older fact with samples of the frozen weights.
     skipped_names = (
         {frozen.HASHES_PROPERTY, frozen.SAMPLES_PROPERTY}
         if all(frozen_hashes)
@@ -175,7 +163,6 @@ def _different_part(own: str, other: str) -> tuple[str, str]:
     if max(len(own), len(other)) <= MAX_NAME:
         return own, other
     item_lists = own.split(", "), other.split(", ")
-    # The number of equal items at the start. If no pair differs, it is the shorter list's length.
     equal_count = next(
         (n for n, (a, b) in enumerate(zip(*item_lists, strict=False)) if a != b),
         min(map(len, item_lists)),

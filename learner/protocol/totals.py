@@ -35,10 +35,7 @@ class RowsRead:
 
 @dataclass(frozen=True, slots=True)
 class Compute:
-    """Start to compute the answer. Answered by `Computed`.
-
-    The fields are those of `gossipd_study.statistics.computation.Group`.
-    """
+    """Start to compute the answer (`gossipd_study.statistics.computation`)."""
 
     sites: tuple[str, ...]  # the names of all sites, in the same order at every site
     own: int  # this site's index in `sites`
@@ -51,11 +48,11 @@ class Compute:
 
 @dataclass(frozen=True, slots=True)
 class TakeTotal:
-    """Go on with the total of the last terms, as payload, int64 [n]. Answered by `Computed`."""
+    """Continue the computation. Payload: the total of all sites' last terms, int64 [n]."""
 
 
 @dataclass(frozen=True, slots=True)
 class Computed:
-    """The result of a step: the final answer, or else the next terms as payload, int64 [n]."""
+    """The result of a step. Until there is an answer, the payload has the next terms, int64 [n]."""
 
     answer: str = ""  # JSON; empty while more totals are needed

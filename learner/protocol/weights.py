@@ -43,14 +43,12 @@ class Snapshot:
     # The fragment to return, or 0 for the whole model. Fragments that are requested one after the
     # other all come from the same round.
     fragment: int = 0
-    # If true, return the model as the neighbours know it from this peer's last message (its *public
-    # copy*). Only jobs with gossip.wire topk keep such a copy.
-    sent: bool = False
+    sent: bool = False  # if true, return the public copy; only gossip.wire topk keeps one
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotTaken:
-    """The reply to Snapshot. Its payload is the model or the fragment."""
+    """The reply to Snapshot."""
 
     round: int  # the round of this model; for a public copy, the round of the last message
 
@@ -105,7 +103,7 @@ class Imported:
 
     path: str
     round: int  # the completed rounds of this run
-    trained: int  # the rounds that count as the model's training from now on, earlier runs included
+    trained: int  # the rounds of training in all runs: this peer's or the file's, whichever is more
     accuracy: float | None  # a fraction; None if it was not measured
     test_loss: float | None  # None if it was not measured
 
