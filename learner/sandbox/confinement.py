@@ -3,7 +3,7 @@
 A parent process, such as the daemon, starts a child with `program` and `environment`, and the child
 then calls `confine`.
 
-On Linux, Landlock limits the process to the files that it needs (`readable`). A seccomp filter
+Landlock limits the process to the files that it needs (`readable`). A seccomp filter
 blocks the network, access to other processes, and those changes of files that Landlock does not
 check. Both limits hold for all threads and processes that the process starts, and cannot be undone.
 
@@ -90,8 +90,8 @@ class Reach:
 
     read: tuple[str, ...] = ()  # files and folders that it may read
     write: tuple[str, ...] = ()  # folders that it may write; the first also has temporary files
-    # Folders that stay unreadable, even inside a readable folder. A path inside them is allowed
-    # only if it is named in `read` or `write`.
+    # Folders that stay unreadable, even inside a readable folder. `read` and `write` may still name
+    # a path inside them.
     secrets: tuple[str, ...] = ()
 
 
@@ -156,9 +156,7 @@ def with_home(reach: Reach | None) -> Iterator[Reach | None]:
 
 
 def readable_places(reach: Reach) -> list[str]:
-    """List the places that a confined process can read besides installed software. The list is
-    shown to the owner.
-    """
+    """List for the owner what a confined process can read, besides installed software."""
     places = [path for path in reach.read if os.path.exists(path)]
     for entry in map(Path, readable.search_path()):
         limit = "" if readable.is_for_code_alone(entry) else " (Python modules and file names only)"
@@ -180,10 +178,9 @@ def not_prevented() -> tuple[str, ...]:
 
 
 def unconfined_refusal(code_setting: str, config_file: object) -> Message:
-    """Say why other people's code may not run on this system, if the system has no sandbox.
+    """Say why other people's code may not run here; NO_MESSAGE if the owner may approve it.
 
-    The message is empty if the owner may be asked to approve such code. `code_setting` is the value
-    of the setting learner.code, and `config_file` is the file that has it.
+    `code_setting` is the value of learner.code in `config_file`.
     """
     if HAS_SANDBOX or code_setting == UNCONFINED:
         return NO_MESSAGE
@@ -199,9 +196,7 @@ def unconfined_refusal(code_setting: str, config_file: object) -> Message:
 
 
 def confine(reach: Reach) -> None:
-    """Limit this process to `reach`, as far as the platform can. Raises NotConfined if the process
-    has several threads, and OSError if the system refuses.
-    """
+    """Limit this process to `reach`, as far as the platform can. Raises NotConfined, OSError."""
     if not HAS_SANDBOX:
         return
     if len(os.listdir(THREADS)) > 1:

@@ -64,6 +64,7 @@ def version() -> int:
     if sys.platform != "linux":
         return 0
     else:
+        # With the flag 1, this call only asks for the version.
         return max(0, int(_libc().syscall(CREATE_RULESET, None, 0, 1)))
 
 
@@ -97,8 +98,8 @@ def _add_rule(rules: int, path: str, rights: int) -> None:
         if rights:
             call("syscall", ADD_RULE, rules, PATH_BENEATH, struct.pack("=Qi", rights, path_fd), 0)
     finally:
-        # A path in /proc stays open. A rule belongs to an inode, and /proc makes a new inode for an
-        # entry that is not in use.
+        # A rule belongs to an inode. Once an entry of /proc is closed, it may get a new inode, and
+        # so lose its rule. Such a path therefore stays open.
         if not path.startswith("/proc/"):
             os.close(path_fd)
 

@@ -9,7 +9,7 @@ Rules kept here:
   folder;
 - a symbolic link in a data folder makes its target readable, unless the target is a secret or
   contains the link;
-- a folder with secrets stays unreadable, also if it lies in a readable folder.
+- a secret stays unreadable, also if it lies in a readable folder.
 """
 
 from __future__ import annotations
@@ -46,9 +46,8 @@ PACKAGES = ("gossipd", "gossipd_study", "learner", "overlay", "daemon", "cli")
 def rules(data: Sequence[str], secrets: Sequence[str]) -> Iterator[tuple[str, int]]:
     """Yield each path that this process may read or list, with its Landlock rights.
 
-    `data` has the files and folders with its data. A path inside the `secrets` is readable only if
-    it is named explicitly, as in `data`, and not if it is merely found through a symbolic link or a
-    search for modules.
+    A path inside the `secrets` is readable if it is named, as in `data`, but not if it is merely
+    discovered through a symbolic link or a search for modules.
     """
     closed = tuple(_as_folder(os.path.realpath(secret)) for secret in secrets)
     named: list[str | Path] = [*SYSTEM, *_installation(), *_libraries(), *data]
@@ -74,9 +73,11 @@ def search_path() -> list[str]:
 
 
 def is_for_code_alone(entry: Path) -> bool:
-    """Return whether this entry of `sys.path` has only code, so that all of it may be read: an
-    archive, the standard library, a folder of installed packages, or one that PYTHONPATH names by
-    its absolute path."""
+    """Return whether this entry of `sys.path` counts as only code, so that all of it may be read.
+
+    That holds for an archive, the standard library, and a folder of installed packages. It also
+    holds for an absolute path in PYTHONPATH, except for gossipd's source folder.
+    """
     if entry.name in PACKAGE_FOLDERS or entry == Path(os.__file__).parent or not entry.is_dir():
         return True
     is_named = entry in {Path(os.path.normpath(named)) for named in search_path()}
@@ -139,11 +140,11 @@ def _link_targets(data: Iterable[str]) -> Iterator[str]:
         except OSError:
             continue  # this is a file, or it is not readable, which the data's reader reports
         for entry, path in zip(inner, paths, strict=True):
+            # Only the parent needs resolving, unless the last name is special or a further link.
             parent, name = os.path.split(os.path.join(folder, path))
             target = os.path.join(real_folder(parent), name)
             if name in ("", ".", "..") or os.path.islink(target):
                 target = os.path.realpath(target)
-            # Skip a target that was seen before, and one that contains the link's own folder.
             if target in seen or _as_folder(folder).startswith(_as_folder(target)):
                 continue
             seen.add(target)
@@ -177,7 +178,6 @@ def _as_folder(path: str) -> str:
 
 
 def _entries(folder: Path) -> list[Path]:
-    """List a folder. Returns an empty list if that fails."""
     try:
         return list(folder.iterdir())
     except OSError:

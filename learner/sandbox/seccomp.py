@@ -29,7 +29,7 @@ from pathlib import Path
 
 from learner.sandbox.landlock import SCOPES_SINCE, TRUNCATE_SINCE, call
 
-# The numbers of a call on x86_64 and on aarch64 (asm/unistd.h); None where it does not exist.
+# A call's numbers in the order of MACHINES (asm/unistd.h); None where the call does not exist.
 Numbers = tuple[int, int | None]
 # The code by which the kernel names each architecture (linux/audit.h).
 MACHINES = {"x86_64": 0xC000003E, "aarch64": 0xC00000B7}
@@ -181,9 +181,7 @@ CLOSED_FAMILIES = (0x6600, 0x5800, 0x7600, 0x9400, 0xF500, 0x7200, 0x8900)
 
 
 def is_available() -> bool:
-    """Whether this system has seccomp filters, and the tables above fit this Python's
-    architecture.
-    """
+    """Whether this system has seccomp filters, and the tables fit this Python's architecture."""
     return (
         sys.platform == "linux"
         and platform.machine() in MACHINES
@@ -222,9 +220,10 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     refuse = _fail(errno.EPERM)
     yield from _for_each_call(MODES_AND_DATES | OTHER_PROCESSES | KERNEL_SERVICES, [refuse])
     yield from _for_each_call(EXTENDED_ATTRIBUTES, [_fail(errno.ENOTSUP)])
+    # Refuse unless argument 0 is this process. The id 0 also means the caller itself.
     yield from _for_each_call(RESOURCES, [*_unless(0, (0, own_pid), refuse), ALLOW])
-    # OpenMP ends the process if it cannot bind a thread to a core, and it names the thread by its
-    # id. So such a request succeeds, but has no effect.
+    # OpenMP binds its threads to cores by their ids, and ends the process if that fails. The filter
+    # cannot tell these ids from those of other processes. So the call is skipped, without an error.
     yield from _for_each_call(SCHEDULING, [*_unless(0, (0,), _fail(0)), ALLOW])
     for name, kind in (("setpriority", PRIO_PROCESS), ("ioprio_set", IOPRIO_WHO_PROCESS)):
         yield SINGLE[name], [*_unless(0, (kind,), refuse), *_unless(1, (0, own_pid), refuse), ALLOW]
@@ -246,7 +245,7 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     unknown_ioctl = _fail(errno.ENOTTY)
     families = _if(1, CLOSED_FAMILIES, unknown_ioctl, IOCTL_FAMILY)
     yield SINGLE["ioctl"], [*families, *_if(1, (TIOCSTI, TIOCLINUX), unknown_ioctl), ALLOW]
-    # Its flags are in memory, where a filter cannot see them.
+    # The flags of `openat2` are in memory, where a filter cannot see them.
     yield SINGLE["openat2"], [_fail(errno.ENOSYS)]
     for name, flags_argument in (("open", 1), ("openat", 2)):
         # Refuse two cases. Landlock does not check the access mode 3, which means neither reading
@@ -260,8 +259,8 @@ def _rules(level: int) -> Iterator[tuple[Numbers, list[Instruction]]]:
     if level < TRUNCATE_SINCE:
         yield SINGLE["truncate"], [no_access]
     if level < SCOPES_SINCE:
-        # "No such process". With this error, `multiprocessing` waits for its worker to end by
-        # itself.
+        # Signals to the process's own workers fail too. With this error, `multiprocessing` then
+        # waits for the worker to end by itself.
         no_such_process = _fail(errno.ESRCH)
         yield from _for_each_call(SIGNALS, [*_unless(0, (own_pid,), no_such_process), ALLOW])
         yield SINGLE["pidfd_send_signal"], [no_such_process]
