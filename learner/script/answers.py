@@ -33,7 +33,6 @@ def evaluation_of(answer: Message, task: Task) -> tuple[Evaluation, str]:
     metrics = finite_metrics(answer["figures"])
     evaluation = Evaluation(metrics.pop("accuracy", None), metrics.pop("loss", None), 0, metrics)
     if "predictions" not in answer:
-        # A lower bound on the number of records behind the script's own accuracy.
         counted = answer.get("counted")
         return replace(evaluation, counted=counted if type(counted) is int else 0), ""
     try:

@@ -70,8 +70,8 @@ class AttachedScript:
         def report_absence() -> None:
             if server.is_attached:
                 return
-            # Drop the growth of a script that has left. Do this before `on_waiting`, during which
-            # another script may attach and set its own.
+            # A script that has left will not fill its larger memory. Drop that before `on_waiting`,
+            # during which another script may attach and get its own.
             model.growth = None
             refusal = server.refusal
             on_waiting(
@@ -81,8 +81,8 @@ class AttachedScript:
         # `growth` has the larger memory for a script with more layers, until the run switches to
         # it. A script sends "ready" when it has written its weights to the memory.
         while not server.is_attached or not model.has_weights or model.growth is not None:
-            # A script that has just submitted another run must not attach to this one. The daemon
-            # answers the report with that run.
+            # The connecting script may have just submitted a new run, and must not attach to this
+            # one. So report to the daemon first, which can then give the learner the new run.
             server.serve(before_accept=report_absence)
             if not server.is_attached:
                 report_absence()
@@ -149,9 +149,7 @@ class AttachedScript:
             model.close()
 
     def _keep_archive(self, descriptor: int) -> None:
-        """Store the script's zip file of model configuration, which exports as a folder need
-        (`learner.script.folder`).
-        """
+        """Store the script's archive, for exports as a folder (`learner.script.folder`)."""
         growth = self._model.growth
         memory = self._model.memory if growth is None else growth.memory
         try:
@@ -162,14 +160,13 @@ class AttachedScript:
     # The script's copy of the model.
 
     def note_change(self, ranges: Ranges) -> None:
-        """Note that these ranges of the shared model have new values,
-        which the script must load."""
+        """Note that the script must load these ranges of the shared model."""
         self.changed_ranges += ranges
         self.is_joint = False
         self._model_version += 1
 
     def drop_own_steps(self) -> None:
-        """Let the next new model replace the script's weights, without the steps since its turn."""
+        """When the script next loads the model, make it drop the steps of its overlap."""
         self._replaces_model = True
 
     def reload_model(self) -> None:

@@ -45,9 +45,8 @@ class Scaling:
     """How one turn is scaled. The defaults change nothing."""
 
     stretch: float = 1.0  # the learner multiplies the turn's change of the weights by this factor
-    # The last two fields are for a script with quasi-global momentum m
-    # (`gossipd.script.optimization.momentum.QuasiGlobalMomentum.rescale`). Before the stretch, the
-    # script moves its weights by −carry · m · (the sum of the turn's learning rates).
+    # The last two fields are for a script with quasi-global momentum m. Before the stretch, it
+    # moves its weights by −carry · m · (the sum of the turn's learning rates).
     carry: float = 0.0
     counts: float = 1.0  # how many effective steps each real step stands for
 
@@ -58,7 +57,7 @@ class TurnClock:
     def __init__(self) -> None:
         self.effective = 0  # the effective steps, set by the caller before each round; 0 if unknown
         self.counted = 0  # the number of steps that the last turn was scaled to; 0 without a turn
-        self.scale = 1.0  # the total factor of that scaling
+        self.scale = 1.0  # the total factor of that scaling: `rate_share` times the stretch
         self._momentum = 0.0  # the optimizer's momentum coefficient, if it restarts in each round
         self._turns = pace.ScriptTurns()
         self._whole_turn_steps: deque[int] = deque(maxlen=pace.RECENT)
@@ -70,7 +69,7 @@ class TurnClock:
 
     @property
     def rate_share(self) -> float:
-        """The factor for the script's learning rate in the next turn."""
+        """The factor for the learning rate in the next turn, which does a part of the scaling."""
         return pace.rate_share(self._usual_scale())
 
     def begin_round(self) -> None:
@@ -81,12 +80,7 @@ class TurnClock:
     def end_turn(self, done: Message) -> Scaling:
         """Compute the scaling of a turn with at least one step.
 
-        These keys of `done` are used:
-        - "steps": the number of steps that it took;
-        - "momentum": its momentum coefficient β, or 0 if the momentum does not restart in each
-          round;
-        - "ends": whether the script trains no further;
-        - "share": the factor that it applied to its learning rate (`rate_share`).
+        `gossipd.script.protocol` has the fields of `done`.
         """
         steps = done["steps"]
         beta = done["momentum"]
@@ -98,12 +92,11 @@ class TurnClock:
             self.scale = min(self.scale, self._usual_scale())
         else:
             self._whole_turn_steps.append(steps)
-        # The changed learning rate has done a part of the scaling already.
-        stretch = self.scale / done["share"]
-        # A part of the change comes from the momentum with which the turn began. After scaling,
-        # that part must be the same at all peers: as large as after `counted` steps. The script
-        # adds what is missing. It does so before the stretch and in units of all its steps, hence
-        # the two divisions.
+        stretch = self.scale / done["share"]  # "share" is the `rate_share` that the script has used
+        # The turn began with a momentum m, which decays by β in each step. So k steps move the
+        # weights by lr · m · carried(k), which is not proportional to k. All peers must end with
+        # the move of `counted` steps, but scaling gives scale · carried(steps). `carry` adds the
+        # difference. It will be multiplied by `stretch` and by steps · lr, hence the two divisions.
         missing_momentum = pace.carried(self.counted, beta) - self.scale * pace.carried(steps, beta)
         return Scaling(
             stretch, carry=missing_momentum / stretch / steps, counts=self.counted / steps

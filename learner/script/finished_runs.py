@@ -88,7 +88,7 @@ def repair(question: RepairCheckpoint) -> bool:
         for name, tensor in saved.tensors.items()
         if not name.startswith(TRAINING_STATE)
     }
-    # `trained` counts rounds of training. Add those that the intact checkpoint is behind.
+    # `trained` counts the rounds of all runs. Add the rounds since the intact checkpoint.
     trained = saved.metadata.trained + question.round - saved.metadata.round
     metadata = replace(saved.metadata, round=question.round, trained=trained)
     meaning = saved.meaning | {"round": question.round, "trained": trained, "figures": {}}

@@ -80,7 +80,7 @@ class _OtherLayout(Exception):
 
 def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
     """Write the folder from one archive. Raises _OtherLayout if the archive does not fit `file`."""
-    # Step 1: read the recipe, and check the names and sizes of all files before writing any.
+    # Check the names and sizes of all files before writing any.
     if archive.getinfo(RECIPE).file_size > MAX_BYTES:
         raise ValueError("its list of tensors is too long")
     recipe = json.loads(archive.read(RECIPE))
@@ -90,9 +90,8 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
     members = [member for member in archive.infolist() if member.filename.startswith(FILES)]
     sizes = [(member.filename.removeprefix(FILES), member.file_size) for member in members]
     check_files([(recipe["weights"], 0), *sizes])
-    # Step 2: write the file of weights. The recipe maps the library's name of each tensor to (its
-    # name in the exported file, dtype, shape). A tensor that the exported file lacks, or has in
-    # another shape, is taken from the archive.
+    # The recipe maps the library's name of each tensor to (its name in the exported file, dtype,
+    # shape).
     with safetensors.safe_open(file, framework="pt") as exported:
         metadata = json.loads((exported.metadata() or {}).get(METADATA, "{}"))
         exported_names = set(exported.keys())
@@ -105,7 +104,7 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
                 tensor = _frozen_tensor(archive, source, dtype, shape)
             tensors[name] = tensor.to(dtype)
         checkpoint.export_tensors(folder / recipe["weights"], tensors, metadata)
-    # Step 3: copy the library's configuration files.
+    # Copy the library's configuration files.
     for member, (name, _) in zip(members, sizes, strict=True):
         with archive.open(member) as stream, (folder / name).open("xb") as copy:
             shutil.copyfileobj(stream, copy)
@@ -115,9 +114,7 @@ def _write(archive: zipfile.ZipFile, file: Path, folder: Path) -> list[str]:
 def _frozen_tensor(
     archive: zipfile.ZipFile, name: str, dtype: torch.dtype, shape: list[int]
 ) -> Tensor:
-    """Read from the archive a tensor that peers do not exchange. Raises _OtherLayout,
-    ValueError.
-    """
+    """Read a tensor that peers do not exchange. Raises _OtherLayout or ValueError."""
     try:
         member = archive.getinfo(TENSORS + name)
     except KeyError:
@@ -133,5 +130,5 @@ def _frozen_tensor(
 
 
 def answer(question: ScriptFolder) -> list[str]:
-    """Answer the daemon's request for a folder, by calling `assemble`."""
+    """Write the folder that the daemon asks for, and return the names of its files."""
     return assemble(Path(question.file), Path(question.run), Path(question.folder))

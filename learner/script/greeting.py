@@ -62,17 +62,15 @@ def why_uncorrected(job: Job, hello: Hello) -> str:
         return ""
     if hello.why_uncorrected is None:  # old releases do not send the field
         return "its copy of gossipd is too old"
-    # A delay and a correction together need more segments of shared memory than a script can tell
-    # apart without their names.
+    # Old scripts expect at most two segments, in a fixed order. A delay and a correction together
+    # need more.
     if job.training.delay and not hello.reads_segment_names:
         return hello.why_uncorrected or TOO_OLD_FOR_DELAY
     return hello.why_uncorrected
 
 
 def read_hello(message: Message) -> Hello:
-    """Parse a hello. Raises LearnerError (script) if it is malformed, or of another protocol
-    version.
-    """
+    """Parse a hello. Raises LearnerError (script) if it is malformed or of another version."""
     version = message.get("version")
     if version != VERSION:
         finding = (
@@ -125,11 +123,8 @@ def privacy_warnings(job: Job, hello: Hello) -> list[str]:
 
 
 def make_welcome(job: Job, hello: Hello, *, part: int, needs_weights: bool) -> Welcome:
-    """Build the welcome for an accepted script. `part` is this peer's index in the data partition.
-    If `needs_weights` is true, the run begins with the script's weights.
-    """
+    """Build the welcome. If `needs_weights` is true, the run begins with the script's weights."""
     corrects = job.algorithm.name == SCAFFOLD and not why_uncorrected(job, hello)
-    # Old scripts expect at most two segments, in a fixed order.
     list_names = segment_names if hello.reads_segment_names else released_names
     # An overlap needs more shared memory, and a plan can introduce one later.
     has_delay = job.training.delay > 0 or (hello.follows_plans and may_have_plan(job))

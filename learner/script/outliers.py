@@ -5,14 +5,13 @@ learner reports those findings to the owner, and holds back the turns that it ca
 
 Rules kept here:
 - a turn that is not finite is held back;
-- without losses the evidence is weak, so a large turn that the script has kept only gets a warning;
+- a turn's size alone is weak evidence, so a large turn without losses only causes a warning;
 - a Flower client, or a script with an older gossipd, cannot compare models, and reports only a
   turn's mean loss. Its turn is held back if that loss is extreme and the model has changed grossly.
-  So even an extreme change of its data costs it no more than one turn;
+  So if its data change for good, it loses one turn at most;
 - a private job must not look at the loss, which has no noise. So it holds back a turn whose noised
-  change is far larger than the recent ones. The limit grows with the learning rate, the number of
-  steps and the number of trained values. After PATIENCE successive outliers, it doubles in each
-  turn;
+  change is far larger than the recent ones predict. After PATIENCE successive outliers, the limit
+  doubles in each turn, so that a lasting change is accepted in the end;
 - a private job refuses the script at the first turn with NaN. Noise does not hide NaN, so rounds
   without steps would reveal each time that the bad record is drawn.
 """
@@ -39,10 +38,8 @@ PRIVATE_TURNS = 200
 # The number of successive bad turns that are tolerated. One bad record can spoil two successive
 # turns, if it ends one epoch and begins the next. This allows one turn more.
 PATIENCE = 3
-# The key in a checkpoint. Release 0.4.0 wrote the second key, with two more columns after the
-# first.
-SIZES_KEY = "script.turn_sizes"
-SIZES_KEY_0_4 = "script.recent_turns"
+SIZES_KEY = "script.turn_sizes"  # in a checkpoint: a row of `TurnSizes` for each recent turn
+SIZES_KEY_0_4 = "script.recent_turns"  # release 0.4.0 had two more columns after the first
 
 GOES_ON = "and training goes on from the last good model"
 REPORT_LOSS = (
@@ -87,8 +84,7 @@ class TurnGuard:
 
     def note_finding(self, done: Message) -> None:
         """Keep for the owner what the script's own guard has found."""
-        # `discarded` is the number of the last step that the script has undone. If `steps` is 0, no
-        # step remains.
+        # The script has undone the turn's first `discarded` steps, and `steps` counts the rest.
         if done.get("finding") in FINDINGS:
             self._finding = FINDINGS[done["finding"]]
         elif done.get("discarded") and done["steps"]:
@@ -102,15 +98,11 @@ class TurnGuard:
         """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
         turn.
         """
-        # `sizes` has the script's measurements. "rate" is its mean learning rate times the square
-        # root of the number of trained values. "share" is the factor that a round by the clock
-        # applies to the learning rate.
+        # `gossipd.script.protocol` has the fields of `done`.
         sizes = done["sizes"]
         effort = done["steps"] * sizes.get("rate", 0.0) * done.get("share", 1.0)
         turn = TurnSizes(sizes["change"], done["steps"], effort)
-        # 1. Hold back a turn that is not finite. The sum only serves to detect NaN or infinity in
-        # any of the values.
-        total = sum(turn)
+        total = sum(turn)  # only to detect NaN or infinity in any of the values
         if not self._is_private:  # a private job must ignore these values, which have no noise
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
         if not done["finite"] or not math.isfinite(total):
@@ -118,21 +110,20 @@ class TurnGuard:
             self._hold_back("was not finite. It was held back")
             return True
         self._successive_not_finite = 0
-        # 2. If the script could not judge its own steps, hold back a turn that has an extreme loss
-        # and has also changed the model grossly.
+
         is_unjudged = not self._is_private and not done.get("judged")
         is_worse = is_unjudged and self._has_extreme_loss(done)
         self._last_loss = done.get("loss")
         if is_worse and turn.change > GROSS_CHANGE * norm:
             self._hold_back("was large, and had an extreme loss. It was held back")
             return True
-        # 3. A private job holds back a turn that is far larger than expected.
+
         ratio = self._size_ratio(turn, norm)
         if self._is_private and ratio > self._max_private_ratio:
             self._successive_outliers += 1
             self._hold_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
-        # 4. The turn is accepted. Warn if it is large, and the script has not judged it.
+
         if ratio > MAX_RATIO and not done.get("judged"):
             self._warn_of_size(done, ratio)
         self._successive_outliers = 0
@@ -160,19 +151,14 @@ class TurnGuard:
         return {SIZES_KEY: torch.tensor(list(self._recent), dtype=torch.float64)}
 
     def restore(self, state: State) -> None:
-        """Load the recent turns from a checkpoint. Checkpoints from before release 0.4.0 lack
-        them.
-        """
+        """Load the recent turns from a checkpoint. Those before release 0.4.0 lack them."""
         self._recent.clear()
         if (rows := state.get(SIZES_KEY, state.get(SIZES_KEY_0_4))) is not None:
-            # The first and the last two columns are the same in both formats.
             self._recent.extend(TurnSizes(row[0], *row[-2:]) for row in rows.tolist())
 
     @property
     def _max_private_ratio(self) -> float:
-        """How many times larger than expected a private job's next turn may be. It is MAX_RATIO for
-        PATIENCE successive outliers, and then doubles in each turn.
-        """
+        """How many times larger than expected a private job's next turn may be."""
         doublings = max(0, self._successive_outliers + 1 - PATIENCE)
         return MAX_RATIO * (1 << doublings)
 
@@ -189,9 +175,8 @@ class TurnGuard:
         """Compute how many times larger a turn is than the recent ones predict."""
         if not any(earlier.change for earlier in self._recent):
             return 0.0
-        # Take the maximum of each measure over the recent turns. The expected change is the largest
-        # change, scaled up if this turn has more effort (or, without a known learning rate, more
-        # steps). It is at least MIN_CHANGE times the norm of the parameters.
+        # Expect the largest recent change, or more if this turn has more effort than any recent
+        # one. If the learning rate is unknown, the steps stand in for the effort.
         largest = TurnSizes(*map(max, zip(*self._recent, strict=True)))
         more_steps = max(1.0, turn.steps / largest.steps)
         more_effort = max(1.0, turn.effort / largest.effort) if largest.effort else more_steps

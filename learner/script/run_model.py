@@ -1,7 +1,7 @@
 """Holds the model of a run that scripts train, and checks that each new script fits it.
 
-Besides the layout, a model has *properties* that must be equal at all peers, such as the class
-names. Frozen weights are not sent, so only their hashes are compared.
+Besides its layout, a model has facts and marks that must be equal at all peers. A script calls the
+facts its *properties*, and the marks its `frozen_hashes`.
 
 Rules kept here:
 - the first script of a run decides the layout and the properties. They are in the checkpoints, so
@@ -73,20 +73,18 @@ class RunModel:
         """`layout` is the layout of an earlier script, or None. Raises LearnerError (model)."""
         self.properties: Properties = {}
         self.frozen_hashes: tuple[str, ...] = ()
-        """The hashes of the script's frozen weights (`gossipd.script.model.frozen`)."""
         self.optimizer: dict[str, str] = {}
-        """The settings of its optimizers."""
+        """The settings of the first script's optimizers."""
         self.has_weights = False  # whether the shared memory has been filled with weights
         self.is_all_or_nothing = job.privacy.secure_aggregation
         self.growth: Growth | None = None
         """Set until the script has written its weights to the new memory."""
         self._job = job
-        # None until a layout is known.
         self._shared = self._new_memory(layout) if layout is not None else None
 
     @property
     def memory(self) -> SharedModel:
-        """The weights."""
+        """The weights. They exist once a layout is known."""
         assert self._shared is not None, "no script was attached yet"
         return self._shared
 
@@ -125,8 +123,7 @@ class RunModel:
         """
         properties = _all_properties(hello)
         hashes = hello.frozen_hashes
-        # `meaning` hashes each property by itself, so that a property that only one side has is no
-        # difference. `digest` hashes the required properties together (`learner.protocol.tensors`).
+        # Compare the script with the run as two peers compare their models.
         frozen_weights_match = frozen.agree(
             frozen.digest(hashes), frozen.digest(self.frozen_hashes)
         )
@@ -154,8 +151,8 @@ class RunModel:
         self.properties = _all_properties(self.growth.hello)
         self.frozen_hashes = self.growth.hello.frozen_hashes
         self.growth = None
-        # Keep the joint values of the old layers: the script's copy may be rounded, or trained
-        # further.
+        # With secure aggregation, keep the joint values of the old layers. The script's copy may be
+        # rounded, or trained further.
         if self.is_all_or_nothing:
             old_views = dict(zip(old.layout.entries, old.layout.parts(old.x[0]), strict=True))
             new = self.memory
@@ -166,8 +163,7 @@ class RunModel:
     def _refuse_trained_weights(self, hello: Hello, layout: Layout, *, grows: bool) -> None:
         """Raises LearnerError (script) if the joint model would get weights that were trained
         here."""
-        # `has_stepped` says whether the script has trained already. Old scripts do not report it.
-        if hello.has_stepped is None:
+        if hello.has_stepped is None:  # old releases do not send the field
             raise LearnerError("script", TOO_OLD)
         if not self.has_weights and hello.has_stepped:
             raise LearnerError("script", HAS_TRAINED)
@@ -179,9 +175,7 @@ class RunModel:
                 raise LearnerError("script", NEW_LAYERS_TRAINED)
 
     def state(self, *, copy: bool) -> State:
-        """Return the weights, the properties and the optimizer's settings as tensors for a
-        checkpoint.
-        """
+        """Return the weights and all that describes them, as tensors for a checkpoint."""
         state = self.memory.state(copy=copy)
         if self.properties:
             state[PROPERTIES_KEY] = _tensor(encode((), self.properties))
@@ -206,7 +200,6 @@ class RunModel:
             self._shared.close()
 
     def _new_memory(self, layout: Layout) -> SharedModel:
-        """Create the shared memory for a layout. A correction or an overlap needs more room."""
         corrects = self._job.algorithm.name == SCAFFOLD
         has_delay = self._job.training.delay > 0 or may_have_plan(self._job)
         return SharedModel(layout, has_delay=has_delay, corrects=corrects)

@@ -50,7 +50,7 @@ class ScriptServer:
 
         - `greet` answers a hello with the welcome and the segments' descriptors, or raises
           LearnerError to refuse the script.
-        - `keep` gets the descriptor of the file that comes with a message of the kind `folder`.
+        - `keep` gets the descriptor of the script's archive (`learner.script.folder`).
         - `run` is the name of the current run.
         - `give_earlier` answers a script that asks for another, finished run. It may raise
           LearnerError too.
@@ -101,14 +101,12 @@ class ScriptServer:
             _refuse(channel, str(error))
 
     def _answer(self, channel: JsonChannel, hello: Hello) -> None:
-        """Welcome a script, refuse it, or give it a finished run's model. May raise
-        LearnerError.
-        """
+        """Welcome a script, refuse it, or give it a finished run's model. Raises LearnerError."""
         wants_current_run = hello.run in ("", self._run)  # '' asks for whichever run is current
         if not wants_current_run:
             if hello.is_run_finished:
                 self._give_earlier(channel, hello)
-            # If that run is not finished, a run has just begun or ended; the script retries.
+            # If that run is not finished, the learner is just changing runs. The script retries.
             channel.close()
         elif self._channel is not None:
             _refuse(channel, "another training script is attached to this peer; end it first")
@@ -166,7 +164,7 @@ class ScriptServer:
         return self._inbox.pop(kind)
 
     def take(self, kind: str) -> Message | None:
-        """Return the script's message of this kind if one has arrived, else None. Does not wait."""
+        """Remove the message of this kind from the inbox, and return it; None if there is none."""
         return self._inbox.pop(kind, None)
 
     def take_segment(self) -> int:
@@ -209,9 +207,6 @@ class ScriptServer:
             self.drop()
 
     def _take_file(self, descriptor: int) -> None:
-        """Pass on the file of a message `folder`: a zip archive with the model's configuration, for
-        exports. Anything but a regular file is ignored.
-        """
         try:
             if stat.S_ISREG(os.fstat(descriptor).st_mode):
                 self._keep_archive(descriptor)

@@ -64,7 +64,7 @@ class SharedModel:
             )
 
     def copy_correction_to_gradient(self) -> None:
-        """Put the correction where a script of release 0.5.0 reads it."""
+        """Copy the correction to the segment `gradient`, where a script of 0.5.0 reads it."""
         assert self.correction is not None
         assert self.gradient is not None
         both = [self.correction.gradient, self.correction.lookahead]
@@ -103,7 +103,7 @@ class NamedTensors(nn.Module):
         super().__init__()
         layout = shared.layout
         exchanged = dict(zip(layout.names, layout.parts(shared.x[0]), strict=True))
-        # Tied weights are exchanged once, but the state_dict has them under every name.
+        # `tied` maps each further name of a tied weight to the name under which it is exchanged.
         # `constants` are tensors of the state_dict that are not exchanged.
         tied = layout.rest.get("tied", {})
         constants = layout.rest.get("constants", {})
@@ -129,9 +129,7 @@ def layout_of(hello: Hello, *, buffers: bool) -> Layout:
 
 
 def stored_layout(checkpoints: Path) -> Layout | None:
-    """Read the layout from the newest readable checkpoint of a run. Return None if there is
-    none.
-    """
+    """Read the layout from a run's newest readable checkpoint; None if there is none."""
     for path in checkpoint_files(checkpoints):
         try:
             with safetensors.safe_open(path, framework="pt") as file:
@@ -151,8 +149,9 @@ def stored_layout(checkpoints: Path) -> Layout | None:
 def _layout(
     shapes: Sequence[tuple[str, Sequence[Any]]], parameters: int, extras: Mapping[str, Any]
 ) -> Layout:
-    """Make the layout of tensors with these unwrapped names and shapes. Their dtypes do not matter,
-    because float32 values are exchanged."""
+    """Make a layout from (name, shape) pairs, of which the first `parameters` are no buffers. The
+    script's dtypes do not matter, because float32 values are exchanged.
+    """
     names = tuple(str(name) for name, _ in shapes)
     if len(set(names)) < len(names):
         duplicate = next(name for name in names if names.count(name) > 1)

@@ -15,7 +15,6 @@ Rules kept here:
   tensors of `x` have this turn's values;
 - a turn that is in a checkpoint is not repeated (`learner.script.unmixed_turn`);
 - a script that has ended before the job leaves its last model, which further rounds mix;
-- a turn that the guard holds back changes nothing, and has no steps;
 - a private script's turn is refused if it has more steps than the daemon has counted for it.
 """
 
@@ -73,18 +72,14 @@ INCOMPLETE_ROUNDS = 3
 SAMPLES_KEY = "script.samples"
 ENDED_KEY = "script.ended"
 JOINT_KEY = "script.joint"  # missing in checkpoints before 0.7.0
-NO_PLAN = 0  # as the span in the message `turn`
+NO_PLAN = 0  # the span that tells a script that its turn has no plan
 EVALUATION_S = 600.0  # after this time, a round has no evaluation
 
 
 class ScriptTrainer:
-    """The `LocalTraining` of one peer with a script. That interface can hold n models at once, so
-    tensors have a first dimension of length 1 here.
-    """
+    """The `LocalTraining` of one peer with a script, so n is 1."""
 
-    # The caller needs no copy of `x` to undo a `run` that fails, because the steps change only the
-    # script's own weights. (An interrupted `write` is accepted: see the rules above.)
-    fails_unchanged = True
+    fails_unchanged = True  # apart from an interrupted `write`
 
     def __init__(
         self,
@@ -96,19 +91,20 @@ class ScriptTrainer:
         known: Layout | None,
         wait: Callable[[str], None],
     ) -> None:
-        """Listen for scripts at the socket `path`; `run` is the folder of the checkpoints, and
-        `part` the index of this peer's part if the job splits one data set. `known` is the layout
-        of an earlier script; without it, wait for the first one. `wait` is called regularly
-        meanwhile, with the reason. Raises LearnerError."""
-        self.model = RunModel(job, known)  # owns the shared memory with `x`
-        # In rounds by the clock, it scales the change of each turn.
+        """Listen for scripts at the socket `path`. Raises LearnerError.
+
+        `run` is the folder of the checkpoints. `known` is the layout of an earlier script. Without
+        it, this blocks until a script attaches, and calls `wait` regularly with the reason.
+        """
+        self.model = RunModel(job, known)
         self.clock = TurnClock() if job.training.round_s else None
         self.guard = TurnGuard(is_private=job.privacy.active) if job.training.guard else None
         self.is_held_back = False  # whether the guard has discarded this round's turn
         # Called regularly during a turn, so that the learner can answer other commands.
         self.between_steps: Callable[[], None] = lambda: None
-        self.scaling = damping.Scaling()  # of the next turn's steps; `scaffold` sets it
-        self.optimizer_kind = ""  # of the last turn with steps; '' if it cannot be scaled
+        # How `scaffold` shortens the next turn's steps. This is independent of the clock's scaling.
+        self.scaling = damping.Scaling()
+        self.optimizer_kind = ""  # of the last turn; '' if `scaffold` cannot shorten its steps
         self._job = job
         self._round = 0  # the first round of the turn
         self.turn = UNPLANNED  # the caller sets it before `begin`
@@ -116,8 +112,7 @@ class ScriptTrainer:
         # The norm of the parameters as `check` has computed it, which saves computing it again for
         # the next turn. None if `x` may have changed since.
         self._checked_norm: float | None = None
-        # Whether the script must drop its momentum before its next turn.
-        self._drops_momentum = False
+        self._drops_momentum = False  # in the script's next turn
         self._drawn = 0  # the samples of the last turn, if the script reports them
         self._progress = Progress(None, 0)  # the losses and steps that are not reported yet
         # The last turn, if `x` has its result and has not been mixed since. Checkpoints include it.
@@ -188,7 +183,6 @@ class ScriptTrainer:
         return self._script.hello.optimizer
 
     def _reset_guard(self) -> None:
-        """Forget what the guard has measured, because the script has added layers to the model."""
         self._checked_norm = None
         if self.guard is not None:
             self.guard.forget()
@@ -243,8 +237,8 @@ class ScriptTrainer:
     def steps_left(self) -> int:
         """How many of training.local_steps `run` has not asked for yet.
 
-        The steps of an interrupted turn do not count, because the script takes them again. The span
-        is left out: `turn` names it, and the script multiplies by it.
+        The steps of an interrupted turn do not count, because the script takes them again. These
+        are the steps of one round. In a longer turn, the script multiplies them by the span.
         """
         return 0 if self._rests else max(0, self._job.training.local_steps - self._requested_steps)
 
@@ -270,7 +264,7 @@ class ScriptTrainer:
 
     @property
     def resumed_span(self) -> int:
-        """The rounds of the turn that a checkpoint has kept; 1 without one."""
+        """The span of the unmixed turn in a restored checkpoint; 1 without such a turn."""
         return 1 if self._unmixed is None else self._unmixed.span
 
     def begin(self, round: int, *, rests: bool = False) -> None:
@@ -331,20 +325,17 @@ class ScriptTrainer:
             self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
-            # A turn is held back in two cases: the guard here rejects it, or the guard within the
-            # script has discarded all its steps. Both count as a turn without steps.
             if done["steps"] and not self._take_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
-            elif not done["steps"] and not done.get("ends"):
+            elif not done["steps"] and not done.get("ends"):  # the script's guard has discarded all
                 self.is_held_back = True
         finally:
             self._is_working = False
         self._last_turn_s = time.monotonic() - began
         self._note_progress(done)
-        # Remember the turn, so that it is not repeated after a restart from a checkpoint. With
-        # secure aggregation, a checkpoint has the model from before the turn, so the turn must be
-        # repeated.
+        # With secure aggregation, a checkpoint has the model from before the turn, so a restart
+        # must repeat the turn.
         if done["steps"] and not self._script.has_ended and not self.model.is_all_or_nothing:
             self._unmixed = UnmixedTurn(
                 self._round, self._progress, self._drawn, span=self.turn.span
@@ -356,7 +347,6 @@ class ScriptTrainer:
         script.
         """
         turn = self._unmixed
-        # Only a turn that comes from a checkpoint, and is for this very round, can be used.
         if turn is None or not turn.is_restored or turn.round != self._round:
             return False
         if not self.has_script():
@@ -367,7 +357,7 @@ class ScriptTrainer:
         return True
 
     def _send_turn(self, steps: int) -> None:
-        """Send the message `turn`, which makes the script take `steps` steps."""
+        """Send the message `turn`; `gossipd.script.transport.requests.Turn` explains its fields."""
         training = self._job.training
         first_round, span, overlap = self._extent_of_turn()
         # The script has a guard of its own, which may discard steps within the turn. A private job
@@ -376,7 +366,6 @@ class ScriptTrainer:
         if self.guard is not None:
             self._norm = self._checked_norm or self._parameter_norm()
         self._checked_norm = None
-        # A script with gossipd 0.5.0 expects the correction in another segment.
         if self._has_correction and not self._script.hello.reads_segment_names:
             self.model.memory.copy_correction_to_gradient()
         self._script.send_with_model(
@@ -406,8 +395,8 @@ class ScriptTrainer:
         fixed_overlap = 0 if self._is_private else self._job.training.delay
         if self.turn.is_planned and self.follows_plans and not fixed_overlap:
             return self._round, self.turn.span, self.turn.overlap
-        # Without a plan, the script trains one round. The turn may still span several, if the
-        # script has replaced one that followed a plan. It then trains only the last of them.
+        # The script trains one round. A longer turn may have been planned for an earlier script,
+        # which could follow plans. This script then trains only the last round of that turn.
         last_round = self._round + self.turn.span - 1
         return last_round, NO_PLAN, fixed_overlap
 
@@ -422,16 +411,13 @@ class ScriptTrainer:
             self._script.refuse(TOO_MANY_STEPS.format(done["steps"], counted_steps))
 
     def _note_progress(self, done: Message) -> None:
-        """Note what the script reports in `done`: whether it has ended, how many samples it has
-        drawn, its steps, its loss and its other metrics.
-        """
         script = self._script
         script.has_ended = done.get("ends", False)
-        # Only clients of Flower report their samples after a turn, which is their whole training.
+        # Only clients of Flower report their size after a turn, and each turn uses all their data.
         if samples := done.get("samples"):
             script.samples = samples
             self._drawn = samples
-        elif script.hello.samples > 1:
+        elif script.hello.samples > 1:  # 1 stands for an unknown number
             self._drawn = done["steps"] * script.hello.batch_size
         else:
             self._drawn = 0
@@ -453,14 +439,11 @@ class ScriptTrainer:
         if self.guard is None:
             self._take_weights(done)
             return True
-        # `sizes` has what the script has measured for the guard, such as the norm of its change.
         if not done.get("sizes"):
             return self._take_unmeasured_turn(done, self.guard)
         if not self.guard.holds_back(done, self._norm):
             self._take_weights(done)
             return True
-        # The turn is held back. If training has diverged for good, send the script away. Otherwise
-        # make the script return to the model from before the turn.
         if self.guard.has_diverged:
             # Drop the guard's pending warning, because the refusal says more.
             self.guard.take_warning(self._round)
@@ -498,6 +481,8 @@ class ScriptTrainer:
         self._has_gradient = bool(written.get("gradient"))
         if self.clock is None:  # a clock scales the rate in its own way
             self.optimizer_kind = str(written.get("optimizer", ""))[:16]
+        # SGD's steps are shortened further, because the outer momentum makes up for that. But it
+        # does not move personal layers, so such a model is treated as with an adaptive optimizer.
         if self.optimizer_kind == damping.SGD and self._job.model.personal:
             self.optimizer_kind = damping.ADAPTIVE
         if start is not None:
@@ -526,9 +511,7 @@ class ScriptTrainer:
         return self.model.memory.gradient if self._has_gradient else None
 
     def note_incomplete_rounds(self, count: int) -> None:
-        """Warn the owner when a partner has sent no gradient in INCOMPLETE_ROUNDS successive
-        rounds.
-        """
+        """Take the number of successive rounds without a partner's gradient, and warn once."""
         if count == INCOMPLETE_ROUNDS:
             self._script.warnings.append(NO_PARTNER_GRADIENT)
 
@@ -560,7 +543,6 @@ class ScriptTrainer:
         self._needs_gradients()
 
     def _needs_gradients(self) -> NoReturn:
-        """Raise the error for an algorithm that wants to compute or apply gradients itself."""
         name = self._job.algorithm.name
         raise LearnerError(
             "job",
@@ -586,7 +568,7 @@ class ScriptTrainer:
         return self._script.is_joint
 
     def mark_joint(self, is_joint: bool = True) -> None:
-        """Set `is_joint`."""
+        """Set `is_joint`, which the script learns with its next model."""
         self._script.is_joint = is_joint
 
     def reset_optimizer(self) -> None:
@@ -619,8 +601,9 @@ class ScriptTrainer:
         return self._progress.losses
 
     def check(self) -> None:
-        """Raises LearnerError (model) if a weight that was put into the model is not finite. The
-        script has checked its own."""
+        """Raise LearnerError (model) if a value from `put` is not finite. The script checks the
+        values that it writes itself.
+        """
         unchecked = self._script.changed_ranges
         # The guard needs the parameters' norm for the next turn anyway. If that norm is finite, so
         # are all parameters, and only the buffers after them remain to be checked.
@@ -635,7 +618,7 @@ class ScriptTrainer:
         return norms([self.x[0, : self.layout.trained]], 2)[0]
 
     def state(self, *, copy: bool = True) -> State:
-        """The model or a copy of it, and the size of the script's training set."""
+        """The model or a copy of it, and what is known about the script and its last turns."""
         script_state = {
             SAMPLES_KEY: torch.tensor(self.samples),
             ENDED_KEY: torch.tensor(self._script.has_ended),
@@ -660,7 +643,6 @@ class ScriptTrainer:
         self.model.restore(state)
         if self.guard is not None:
             self.guard.restore(state)
-        # A script that had ended counts as ended only if no script is attached now.
         self._script.has_ended = (
             ENDED_KEY in state and bool(state[ENDED_KEY]) and not self._server.is_attached
         )

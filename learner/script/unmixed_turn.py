@@ -21,7 +21,7 @@ SPAN_KEY = "script.turn.span"  # stored only if the span is above 1
 
 @dataclass(frozen=True, slots=True)
 class UnmixedTurn:
-    """A turn whose steps are in the model, but have not been exchanged yet."""
+    """What a resumed round needs in place of taking the turn again."""
 
     round: int  # the first round that the turn covers
     progress: Progress  # its number of steps and its mean loss
