@@ -3,10 +3,9 @@
 A method of `Session` returns the reply and its payload. A command either succeeds completely or
 leaves the state unchanged.
 
-A usual round is two commands. `run_local` trains and returns this peer's message, the daemon
-exchanges it with the partners, and `mix` averages the received messages. The algorithm decides what
-is sent, and how the average updates the model. Between the two commands, there may be `encode`
-(with a plan), `run_ahead` (with `training.delay`) or `exchange` (with secure aggregation).
+A usual round is two commands, `run_local` and `mix`. The algorithm decides what is sent, and how
+the average updates the model. Between the two commands, there may be `encode` (with a plan),
+`run_ahead` (with `training.delay`) or `exchange` (with secure aggregation).
 """
 
 from __future__ import annotations
@@ -77,7 +76,7 @@ class Session:
         if command.threads > 0:
             torch.set_num_threads(command.threads)
         self._job = _job(command)
-        self._pauses = Pauses(pause)  # calls `pause` when it is due, and measures the working time
+        self._pauses = Pauses(pause)
         self._pool = pool
         self._ahead_s = 0.0  # the duration of the next round's steps that were taken early
         # The split into training and held-out data depends on which earlier run the model
@@ -90,34 +89,25 @@ class Session:
         self._run_data.begin(self._model.round, self._model.trained)
 
     def _build(self, command: messages.Configure, continues: str) -> None:
-        """Build all parts. `continues` names the earlier run whose model is expected to be
-        continued, or is ''. The split into training and held-out data depends on it.
-        """
-        # 1. The data. An attacker may train on falsified data.
+        """Build all parts, with the data's split for continuing the run `continues` ('': none)."""
         self._run_data = RunData(self._job, command, continues, self._pauses.for_features)
         self._data = self._run_data.dataset
-        if command.lie and not self._job.trains_script:
+        if command.lie and not self._job.trains_script:  # an attacker may train on falsified data
             self._data = training_data(self._data, command.lie)
-        # 2. The trainer and its guard.
         self._build_trainer(command)
-        # 3. The algorithm. With training.round_s, a clock ends its rounds; a script has its own
-        # clock.
         self._algorithm = algorithms.build(self._trainer, self._job)
-        if self._job.training.round_s and self._script is None:
+        if self._job.training.round_s and self._script is None:  # a script has its own clock
             clock = RoundClock(self._trainer, self._job, lambda: self._pauses.worked_s)
             self._algorithm.clock = clock
-        # 4. The exchange, and the helpers that answer the other commands.
         folder = Path(command.checkpoint_dir)
         attacker = _attacker(self._job, command)
         self._exchange = self._new_exchange(command, attacker)
         self._merging = Merging(
             self._job, self._trainer, part=command.part, attacker=attacker, pool=self._pool
         )
-        # Measures whether a neighbour's model helps or harms this peer.
         self._influence = Influence(self._job, self._algorithm, self._data)
-        # Measures what the model reveals about the training data. It is built on first use.
-        self._leaks: Leaks | None = None
-        self._part = command.part  # the index of this peer's part
+        self._leaks: Leaks | None = None  # built by the first `attack`
+        self._part = command.part
         self._model = LocalModel(
             self._job, self._data, self._trainer, self._algorithm, self._exchange
         )
@@ -126,7 +116,6 @@ class Session:
             self._model, folder, command.posted or command.job, command.least_records
         )
         self._trainer.between_steps = self._between_steps
-        # 5. The state from a checkpoint.
         self._resume(command)
 
     def _build_trainer(self, command: messages.Configure) -> None:
@@ -156,7 +145,7 @@ class Session:
         # its own marks.
         self._marks = () if self._script else assembly.frozen_marks(self._job, self._trainer)
         self._continued_run = self._files.resume(command.earlier) if command.resume else ""
-        has_loaded_trained_model = bool(self._model.trained)  # `trained` counts rounds
+        has_loaded_trained_model = bool(self._model.trained)
         if not has_loaded_trained_model:
             return
         self._exchange.on_model_replaced()
@@ -169,7 +158,6 @@ class Session:
                 self._marks = restored_marks
 
     def _new_exchange(self, command: messages.Configure, attacker: Attacker | None) -> Exchange:
-        """Build the kind of exchange that the job needs: secure aggregation or gossip."""
         job = self._job
         algorithm = self._algorithm
         pool = self._pool
@@ -189,8 +177,9 @@ class Session:
         return way if isinstance(way, Copies) else None
 
     def serving(self, command: messages.Message) -> AbstractContextManager[None]:
-        """Return the context in which a command must run (`Exchange.serving`). Raises
-        LearnerError.
+        """Return the context in which a command must run. Raises LearnerError.
+
+        With secure aggregation, it hides this peer's unsummed model from the command.
         """
         return self._exchange.serving(command)
 
@@ -209,11 +198,7 @@ class Session:
         return self._model.layout
 
     def configured(self) -> Answer:
-        """Build the reply to Configure, with a JSON description of the model as its payload.
-
-        Peers compare the reply's hashes to see whether their models fit together: `layout` covers
-        the tensors, `frozen` the marks, and `facts` and `meaning` cover `_facts`.
-        """
+        """Build the reply to Configure, with the model's description as its payload."""
         marks = self._script.model.frozen_hashes if self._script else self._marks
         reply = messages.Configured(
             layout=assembly.compatibility_digest(self._layout, self._data, self._trainer.x[0]),
@@ -277,8 +262,6 @@ class Session:
         # Drop what is left of earlier commands, including a round that was begun but not mixed.
         self._joining.drop_unused_copy()
         self._exchange.forget()
-        # With rounds by the clock, the update is scaled as if this peer had taken
-        # `effective_steps`.
         clock = self._algorithm.clock if self._script is None else self._script.clock
         if clock is not None:
             clock.effective = command.effective_steps
@@ -312,7 +295,7 @@ class Session:
         return reply, sent
 
     def load_kernels(self, command: messages.LoadKernels, payload: Received) -> Answer:
-        """Raises LearnerError (library)."""
+        """Load the compiled code for compressed messages. Raises LearnerError (library)."""
         loading.load()
         return messages.KernelsLoaded(), NO_PAYLOAD
 
@@ -344,7 +327,7 @@ class Session:
 
     @property
     def _copy_names(self) -> dict[str, str]:
-        """With a plan, the names of the kept copies of the neighbours' weights, by sender."""
+        """With a plan, a checksum of each kept copy of a peer's weights, by sender."""
         return {} if self._gossip is None else self._gossip.neighbours.names
 
     def run_ahead(self, command: messages.RunAhead, payload: Received) -> Answer:
@@ -366,8 +349,7 @@ class Session:
         completed = self._exchange.apply(command, payload)
         is_all_rejected = bool(command.others) and len(completed.rejected) == len(command.others)
         self._mark_joint(not (command.is_alone or is_all_rejected))
-        # A following Judge command evaluates the neighbour that `command.judged` names.
-        self._influence.keep(command.judged, completed.judged)
+        self._influence.keep(command.judged, completed.judged)  # for a following `judge`
         if self._script is not None and isinstance(self._algorithm, Scaffold):
             self._script.note_incomplete_rounds(self._algorithm.incomplete_rounds)
         # The algorithm's `finish` hook must run if this was the last round.
@@ -436,6 +418,10 @@ class Session:
         return bootstrapped, NO_PAYLOAD
 
     def _mark_joint(self, is_joint: bool) -> None:
+        """Note whether the model is an average with other peers' models, for `Peer.is_joint`.
+
+        Every write to a script's model clears this flag, so each command that writes sets it again.
+        """
         if self._script is not None:
             self._script.mark_joint(is_joint)
 
@@ -538,9 +524,7 @@ class Session:
         return messages.ScriptAttached(self._trainer.samples[0]), NO_PAYLOAD
 
     def tell_script(self, command: messages.TellScript, payload: Received) -> Answer:
-        """Pass a message such as `pause` or `finish` to the training script. A command without a
-        `word` only asks whether a script is attached.
-        """
+        """Pass a word such as `pause` to the script. Without a word, describe the script."""
         if self._script is None:
             return messages.ScriptTold(), NO_PAYLOAD
         if not command.word:
@@ -579,9 +563,7 @@ class Session:
         return progress, None if progress.losses is None else float(progress.losses[0])
 
     def _between_steps(self) -> None:
-        """Called by the trainer between two steps: report the progress, and let other commands run
-        if a pause is due. `self.round` counts completed rounds, so the current round is one higher.
-        """
+        """If a pause is due, report the progress, and let other commands run."""
         trainer = self._trainer
         clock = self._algorithm.clock
         steps = trainer.round_steps if clock is None else clock.expected_steps

@@ -2,9 +2,8 @@
 
 The status, a run's stored results and the exported file all take them from here, so they agree.
 
-A model that was chosen by its metrics looks too good on the records that chose it. So the held-out
-records are split into a choosing and a reporting half (`Scores`). The value `chosen_on` says how a
-model was chosen:
+A model that was chosen by its metrics looks too good on the records that chose it. So `chosen_on`
+says how a model was chosen:
 - '': it was not chosen, and the metrics are of all held-out records;
 - OTHER: it was chosen on the choosing half, and the metrics are of the reporting half;
 - SAME: it was chosen on the same records that give its metrics.
@@ -37,24 +36,21 @@ def last_chosen_on(evaluation: Evaluation, wanted: Training) -> str:
 
 
 def why_not_chosen(evaluation: Evaluation, by: str) -> str:
-    """Return why no best model can be chosen by the metric `by` (`training.best_by`), or '' if a
-    best model can be chosen.
-    """
+    """Return why the metric `by` (`training.best_by`) cannot choose a best model; '' if it can."""
     scores = evaluation.scores
     name = by.removeprefix("-")
     if scores is None:
         return ""
     if not scores.choosing:
         return TOO_FEW
+    # A name that gossipd does not know is a script's own metric, which needs no halves.
     if name not in scores.choosing and (name in scores.all or name in METRICS):
         return f"the held-out records that choose have no {name}; change training.best_by"
     return ""
 
 
 def figures_of(evaluation: Evaluation, round: int, chosen_on: str, *, is_script: bool) -> Figures:
-    """Return the metrics to show for a model after `round` rounds; {} if a script has given
-    none.
-    """
+    """Return the metrics to show for a model after `round` rounds; {} if there are none."""
     scores = evaluation.scores
     reported = {"accuracy": evaluation.accuracy, "loss": evaluation.loss, **evaluation.figures}
     if scores is None:

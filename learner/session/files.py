@@ -5,8 +5,8 @@ outside gossipd. Both carry metadata: the model's figures, and its *meaning*, wh
 inputs and outputs.
 
 The trainer's weights are one flat vector, `trainer.x` [1, d], which a checkpoint stores as the
-tensor "x". The vector has the trained parameters, then `layout.fixed` frozen values that end at
-index `layout.trained`, and then the averaged buffers. The kept buffers are outside the vector.
+tensor "x". Its first `layout.trained` values are the parameters, of which the last `layout.fixed`
+are frozen. The averaged buffers follow. All other buffers are *kept*: they stay outside the vector.
 """
 
 from __future__ import annotations
@@ -60,14 +60,12 @@ class ModelFiles:
         self._model = model
         self._folder = folder
         self._posted_job = posted_job
-        # The figures in a script's checkpoint, by that model's round and checksum.
+        # The figures of a script's resumed checkpoint. The key is (round, checksum), so that they
+        # apply only while the model has not changed.
         self._restored_figures: dict[tuple[int, float], Any] = {}
 
     def export(self, path: str, chosen_on: str = "") -> messages.Exported:
-        """Write the model for `gossipd.load`, with its metrics on the held-out records. If
-        `chosen_on` is '', the file is marked as the last model; otherwise as the best model
-        (`model_figures`).
-        """
+        """Write the model for `gossipd.load`, with its metrics (see `messages.Export`)."""
         model = self._model
         evaluation = model.evaluation if model.job.trains_script else model.evaluate_if_changed()
         metadata = self._metadata(evaluation, chosen_on)
@@ -78,8 +76,6 @@ class ModelFiles:
         """Replace the model by that of an exported file or a checkpoint."""
         model = self._model
         layout = self._model.layout
-        # Step 1: check the file's metadata. A job with differential privacy must not send a model
-        # that was trained without it, and the file must have the same base as the job.
         if model.job.privacy.active and model_file.is_without_privacy(Path(path)):
             raise LearnerError("job", NOT_PRIVATE)
         other = model_file.base_in(Path(path))
@@ -88,10 +84,10 @@ class ModelFiles:
                 f"{path} was trained on other files of a base ({other}) than this job's ({base})"
             )
             raise LearnerError("layout", Message(reason, "import a model of this job"))
-        # Step 2: read the weights. Peers do not send frozen weights, so these must stay the same.
         module = model.trainer.module()
         imported = model_file.read(Path(path), module, layout)
         fixed = slice(layout.trained - layout.fixed, layout.trained)
+        # Peers do not send frozen weights, so these must stay the same.
         if not torch.equal(imported.vector[fixed], model.trainer.x[0, fixed].cpu()):
             raise LearnerError(
                 "layout",
@@ -102,7 +98,6 @@ class ModelFiles:
                     " weights)",
                 ),
             )
-        # Step 3: replace the model. After an error, the previous weights and buffers are put back.
         put_back = partial(layout.put_kept, module, layout.kept(module))
         with model.undone_on_error(mixes=False), on_error(put_back):
             layout.put_kept(module, imported.kept)
@@ -148,7 +143,6 @@ class ModelFiles:
         name of that earlier run, or '' if no earlier run was used.
         """
         digest = self._model.layout.digest
-        # First choice: this run's own checkpoint. Another layout is an error here.
         if (saved := self._newest(self._folder)) is not None and not self._is_outdated(saved):
             if saved.metadata.layout != digest:
                 raise LearnerError(
@@ -163,7 +157,6 @@ class ModelFiles:
             if self._model.job.trains_script and (figures := saved.meaning.get("figures")):
                 self._restored_figures = {(self._model.round, self._model.checksum): figures}
             return ""
-        # Second choice: an earlier run.
         for folder, layout, continues_training in earlier:
             if layout != digest or (saved := self._newest(Path(folder))) is None:
                 continue
@@ -181,9 +174,7 @@ class ModelFiles:
         return ""
 
     def _drop_foreign_memory(self, saved: checkpoint.Checkpoint) -> None:
-        """Clear the algorithm's state (`memory`) if a script's run continues a run of SCAFFOLD with
-        dpsgd. The restored state then belongs to the other algorithm.
-        """
+        """Clear the algorithm's `memory` if it is from SCAFFOLD, which a script no longer uses."""
         job = self._model.job
         if not job.trains_script or job.algorithm.name == SCAFFOLD:
             return
@@ -204,8 +195,9 @@ class ModelFiles:
 
     def _newest(self, folder: Path) -> checkpoint.Checkpoint | None:
         """The newest intact checkpoint in `folder`; damaged ones are logged."""
-        # Read a script's weights directly into the trainer, unless the exchange may refuse them.
-        # An exchange that accepts even an empty state accepts every checkpoint.
+        # A script's weights are read directly into the trainer, which overwrites its model. That is
+        # safe only if `resume` will not skip the checkpoint, as secure aggregation may do with an
+        # earlier run's. An exchange that accepts the empty state {} skips none.
         will_be_used = folder == self._folder or self._model.exchange.may_start_from({})
         reads_in_place = self._model.job.trains_script and will_be_used
         into = {"x": self._model.trainer.x} if reads_in_place else {}
@@ -239,8 +231,6 @@ class ModelFiles:
     def _metadata(self, evaluation: Evaluation | None, chosen_on: str = "") -> dict[str, Any]:
         """Build a file's metadata: the model's inputs and outputs, its figures, and its origin."""
         model = self._model
-        # `shown` has the metrics as the owner sees them. For the file, `for_file` below removes
-        # those that rest on too few records.
         shown = model.figures(evaluation, chosen_on)
         meaning = meaning_of(model.job, model.data)
         if model.job.data.task.has_events and not model.job.trains_script:

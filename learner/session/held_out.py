@@ -41,10 +41,6 @@ FEW_FOR_INTERCEPT = (
 class RunData:
     """A learner's data set, with the history of its split.
 
-    The constructor's `continues` names the earlier run whose model this run continues, or is ''. It
-    is only a guess, because the answer is certain only after the model is built. `fits` checks the
-    guess.
-
     Attributes:
     - `dataset`: the data, split into training and held-out records;
     - `notes`: remarks about the data, for the owner;
@@ -55,8 +51,10 @@ class RunData:
     def __init__(
         self, job: Job, command: messages.Configure, continues: str, report: Report
     ) -> None:
-        """Load the data. If a base has to compute features, `report` is called with the
-        progress. Raises LearnerError.
+        """Load the data. Raises LearnerError.
+
+        `continues` is a guess of the earlier run whose model this run continues, or ''. Check it
+        with `fits` after the model is built. `report` gets the progress of computing features.
         """
         if command.source and (wrong := check_source(command.source)):
             raise LearnerError("data", f"the configured data source: {wrong}")
@@ -83,9 +81,7 @@ class RunData:
         self._has_write_failed = False
 
     def fits(self, continues: str) -> bool:
-        """Return whether the split is right for a model that continues the earlier run
-        `continues`.
-        """
+        """Return whether the split is right for a model that continues the run `continues`."""
         if continues == self._guessed_run or self._unwritten is None:
             return True
         if not (self._past.is_new or self._past.is_inherited):  # the run has a past of its own
@@ -105,8 +101,8 @@ class RunData:
             current = replace(current, changed=self.dataset.changed, since=round)
         self.changed = current.changed
         self.since = current.since
-        # Nothing needs writing if the folder has this history already, and also its summary, which
-        # older releases did not write. `reading` is a hash of the records and the settings.
+        # The folder may have this history already: `reading` is a hash of the records and the
+        # settings. It is still written if its summary is missing, as after an older release.
         stored = None if self._past.is_inherited else self._past.history
         is_stored = stored is not None and stored.reading == current.reading
         self._unwritten = None if is_stored and history.has_summary(self._folder) else current

@@ -47,7 +47,6 @@ class Joining:
         count = len(command.weights)
         ranges = model.ranges(command.fragment)
         values = sum(part.stop - part.start for part in ranges)
-        # View the payload as one float32 tensor [1, values] for each donor.
         rows = [inbox_view(part, 1, values) for part in split(payload, [4 * values] * count)]
         weighted = zip(_normalised(command.weights), rows, strict=True)
         finite_donors = [(weight, row[0]) for weight, row in weighted if all(finite_rows(row))]
@@ -65,11 +64,10 @@ class Joining:
     def snapshot(
         self, command: messages.Snapshot, weights: Tensor | None = None
     ) -> tuple[messages.SnapshotTaken, memoryview]:
-        """Return the model, or one fragment of it. If `command.sent` is true, return the model as
-        the neighbours know it from this peer's compressed messages.
+        """Return the model, one fragment of it, or with `command.sent` its public copy.
 
-        If `weights` is given, these values are returned in place of the model's exchanged
-        parameters. The buffers, from index `layout.trained` on, stay the trainer's.
+        If `weights` is given, it stands in for the model's exchanged parameters, but not for its
+        buffers.
         """
         model = self._model
         x = model.trainer.x
@@ -101,7 +99,7 @@ class Joining:
             self.drop_copy()
 
     def drop_copy(self) -> None:
-        """Delete the copy on disk, if there is one."""
+        """Delete the copy on disk, even if a peer is still fetching it."""
         if self._copy is not None:
             self._copy.close()
         self._copy = None
@@ -110,8 +108,7 @@ class Joining:
 def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int) -> Tensor:
     """Average the donors' models, which are given as (weight, model [d]).
 
-    `caught` is the number of models that were already rejected as not finite. Only a robust rule
-    needs a copy of the models.
+    `caught` is the number of models that were already rejected as not finite.
     """
     weights = [weight for weight, _ in donors]
     first, *others = models = [model for _, model in donors]
@@ -122,6 +119,7 @@ def _average(donors: list[tuple[float, Tensor]], robust: Robust, *, caught: int)
     if are_equal:
         return first
     total = math.fsum(weights)
+    # Add them one by one, because stacking would copy all models.
     average = first * (weights[0] / total)
     for weight, model in donors[1:]:
         average.add_(model, alpha=weight / total)

@@ -43,7 +43,7 @@ class LocalModel:
         self.earlier_rounds = 0  # the rounds that trained the model in earlier runs
         self.awaits_finish = False  # whether the algorithm's `finish` hook is still to be called
         self.scoring = scoring_of(job, data)
-        self._scores: Scores | None = None  # from any earlier evaluation, to reuse its baseline
+        self._scores: Scores | None = None  # earlier ones, to reuse the constant answer's metrics
         self.exchange = exchange
         self._previous: Tensor | None = None  # the weights after the previous round
         self._evaluation: Evaluation | None = None
@@ -55,15 +55,13 @@ class LocalModel:
         return self.earlier_rounds + self.round
 
     def ranges(self, fragment: int) -> fragments.Ranges:
-        """Return where a fragment (numbered from 1) is in the model's vector; 0 means the whole
-        model.
-        """
+        """Return where a fragment (from 1) is in the flat vector; 0 means the whole model."""
         if fragment:
             return self.algorithm.fragments.ranges(fragment)
         return (slice(0, self.layout.dimension),)
 
     def evaluate(self) -> Evaluation | None:
-        """Evaluate on the held-out records. None if the job has none (consensus on values)."""
+        """Evaluate on the held-out records. None without any, or if no script can evaluate."""
         if (evaluation := next(iter(self.trainer.evaluate(self.data, keeps=True)), None)) is None:
             return None
         evaluation = scored(evaluation, self.scoring, self.data, self._scores)
@@ -82,8 +80,9 @@ class LocalModel:
         return self._evaluation if is_current else None
 
     def evaluate_if_changed(self) -> Evaluation | None:
-        """Return the evaluation of exactly the weights that an export would write. Reuse the last
-        evaluation if they have not changed. Return None if they cannot be evaluated now.
+        """Return the last evaluation if it is current, or else a new one.
+
+        It is of exactly the weights that an export would write. None if they cannot be evaluated.
         """
         return self.evaluation or (None if self._is_script_ahead else self.evaluate())
 
@@ -98,9 +97,7 @@ class LocalModel:
 
     @property
     def _is_script_ahead(self) -> bool:
-        """Whether a script is training now. It would then evaluate newer weights than the learner
-        has.
-        """
+        """Whether a script is in its turn, and so would evaluate newer weights than `trainer.x`."""
         return isinstance(self.trainer, ScriptTrainer) and self.trainer.is_working
 
     def replace(
@@ -128,8 +125,10 @@ class LocalModel:
         return evaluation
 
     def relative_change(self) -> float | None:
-        """The distance between the models after this and the previous round, relative to the norm
-        of the previous one. Call it once a round."""
+        """Return ‖x − previous x‖ / ‖previous x‖. Call it once a round.
+
+        None in the first call, and for a job without `training.converged_change`.
+        """
         if not self.job.training.converged_change:
             return None
         # With fragments, a sample of the values, so that no round copies the whole model.
@@ -158,8 +157,6 @@ def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> V
     with on_error(exchange.begin_round(command)):
         if command.restart:
             algorithm.restart()
-        # The learning rate and the length of a round may depend on the number of peers that train
-        # (`sites`), and on their total of records.
         if command.sites and isinstance(trainer, FollowsSites):
             trainer.use_sites(command.records, command.sites)
         if isinstance(trainer, ScriptTrainer):
@@ -171,5 +168,5 @@ def take_steps(command: RunLocal, algorithm: Algorithm, exchange: Exchange) -> V
 
 
 def accuracy_and_loss(evaluation: Evaluation | None) -> tuple[float | None, float | None]:
-    """The two figures as replies carry them."""
+    """Return both for a reply, or two None without an evaluation."""
     return (evaluation.accuracy, evaluation.loss) if evaluation else (None, None)

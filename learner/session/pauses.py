@@ -1,7 +1,6 @@
 """Pause long work between two batches, so that other commands need not wait for a whole round.
 
-The learner has one thread. To pause, it sends the daemon the progress report `Working`, answers any
-commands that the daemon sends then, and continues when the daemon says so.
+The learner has one thread, so it cannot answer them while it works.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ class Pauses:
         self._began = self._last_pause = self._paused_s = 0.0
 
     def begin_work(self) -> None:
-        """A long command begins."""
+        """Restart `worked_s` and the wait for the next pause, because a long command begins."""
         self._began = self._last_pause = time.perf_counter()
         self._paused_s = 0.0
 
