@@ -13,8 +13,8 @@ model or, if it is discarded, with that copy. Personal layers are in neither the
 but are restored with the copy.
 
 Rules kept here:
-- only the commands of the round itself see the own model. For every other command, including
-  commands that are added later, `serving` puts the joint model in its place;
+- a command sees the own model only if `_sees_own_model` lists it. For every other command,
+  `serving` puts the joint model in its place;
 - a discarded update leaves nothing behind that would be in the next update: the optimizer begins
   anew, the algorithm's `memory` is restored, and the next round uses new batches;
 - a checkpoint has the joint model, but no key, no optimizer state and no position in the round. So
@@ -54,7 +54,6 @@ from learner.training.local_training import State
 
 # These commands would send the own model, or make it differ from the members' joint model.
 REFUSED = (messages.Meet, messages.OfferMerge, messages.Merge, messages.RunAhead, messages.Import)
-# The commands that work on the round in progress, and so see the own model.
 OF_THE_ROUND = (
     messages.RunLocal,
     messages.Mix,
@@ -75,8 +74,10 @@ OF_OWN_STEPS = ("optimizer.", "clock.", "correction.")
 
 @runtime_checkable
 class HasOwnMomentum(Protocol):
-    """An algorithm whose memory accumulates this peer's own updates. That momentum would be the
-    larger part of each new update, so a single round without this peer would reveal it.
+    """An algorithm whose memory accumulates this peer's own updates.
+
+    That momentum would be most of each new update, and would hardly change between rounds. So the
+    difference between a sum with this peer and the next sum without it would reveal the momentum.
     """
 
     def share_momentum(self, before: Tensor, memory: Memory) -> None:
@@ -114,9 +115,9 @@ class SumExchange:
         self._algorithm = algorithm
         self._trainer = algorithm.trainer
         self._pool = pool or Pool()
-        self._values = JointValues(algorithm)  # selects the values that go into a sum
-        self._words = self._values.words  # their layout as integers
-        self._masked = MaskedUpdates(folder)  # fingerprints of the updates of earlier sums
+        self._values = JointValues(algorithm)
+        self._words = self._values.words
+        self._masked = MaskedUpdates(folder)
         self._round: _Round | None = None  # None between two rounds
         # The tensor for `_Round.start`. Each round reuses it, because allocating memory is slow.
         self._start: Tensor | None = None
@@ -157,9 +158,9 @@ class SumExchange:
         return dense(round_of(self._algorithm).snapshot(round, copy=False), self._words.values)
 
     def hand_over(self, message: Vector, command: messages.RunLocal, steps: int) -> memoryview:
-        """Make the update and its key from `message`. The result is an empty payload, because an
-        update never leaves the learner unmasked. Raises LearnerError (model) if training has
-        diverged.
+        """Make the update and its key from `message`. Raises LearnerError (model) if it diverged.
+
+        The result is an empty payload, because an update never leaves the learner unmasked.
         """
         round = self._round
         assert round is not None
@@ -220,16 +221,13 @@ class SumExchange:
         if not round.slices or round.message is None or round.joint is None:
             raise LearnerError("job", f"round {command.round} cannot be mixed: it has no sum")
         with on_error(self.forget):
-            # The result overwrites one of the two vectors, to save memory. Normally that is the
-            # message. But if the message has gradients, `keep_gradients` still reads it, to add
-            # their rounding errors to the mean. In that case `joint` is a padded copy, which may be
-            # overwritten instead.
+            # To save memory, the result overwrites the message. But a message with gradients is
+            # still needed by `keep_gradients`. `joint` is then a padded copy, and is used instead.
             mixed = round.joint if self._words.has_gradient_section else round.message
             joint = round.joint[0].numpy()
             masked_sum.add_mean(joint, round.slices, round.group, self._words, mixed[0].numpy())
             update.keep_gradients(round.group, mixed[0].numpy())
-            # Rounding can make a BatchNorm variance negative.
-            self._values.mend(mixed[0])
+            self._values.mend(mixed[0])  # rounding can make a BatchNorm variance negative
             round_of(self._algorithm).apply(mixed)
             if isinstance(self._algorithm, HasOwnMomentum):
                 self._algorithm.share_momentum(round.start, round.memory)
@@ -242,9 +240,6 @@ class SumExchange:
         raise LearnerError("job", NOT_HERE.format("an exchange in a pair"))
 
     def _round_with_update(self, number: int) -> tuple[_Round, Update]:
-        """Return round `number` and its update. Raises LearnerError (job) unless that round is in
-        progress and has finished its local steps.
-        """
         round = self._round
         if round is None or round.update is None or round.number != number:
             raise LearnerError("job", f"round {number} has no update: its local work is not done")
@@ -252,17 +247,14 @@ class SumExchange:
 
     def _offer(self, round: _Round, update: Update) -> sums.SumOffered:
         """Answer OfferSum: describe this peer's update for the other members."""
-        # There is one exponent each for the parameters, the buffers and any gradients. In a message
-        # with gradients, the buffers are followed by scalars that describe the gradients. So only
-        # the first exponent shows then whether the model has changed.
+        # The exponents of the parameters and of the buffers show whether the model has changed. But
+        # in a message with gradients, the second exponent also covers scalars, so it is left out.
         model_exponents = (
             update.exponents[:1] if self._words.has_gradient_section else update.exponents
         )
         # An update of zeros has MIN_EXPONENT. It does not help to hide the other members' updates.
         is_real_update = round.steps > 0 and max(model_exponents) > sums.MIN_EXPONENT
         repeat_reason = why_repeated(self._job, **self._round_length) if is_real_update else ""
-        # If the guard has discarded a script's steps, the update is empty, but training again may
-        # help.
         is_held_back = isinstance(self._trainer, ScriptTrainer) and self._trainer.is_held_back
         return sums.SumOffered(
             update.key,
@@ -278,14 +270,12 @@ class SumExchange:
         group = command.group
         digest = self._joint_digest()
         context = masked_sum.context_of(command.run, command.round, digest)
-        # `update.mask` refuses an empty or oversized group. Until then, keep the buffer's size
-        # valid.
+        # The group is not checked before `update.mask`, so limit the size of the buffer.
         members = min(max(1, len(group)), MAX_MEMBERS)
         payload = self._pool.allocate(members * self._words.slice_bytes(members))
         shares = update.mask(group, context, np.frombuffer(payload, np.uint8).reshape(members, -1))
-        # Two sums of different members with nearly the same updates could reveal an update. So
-        # `add` raises SumFailed, before any share is sent, if this update is within `distance` of
-        # one in such an earlier sum. A distance of 0 means that no check is needed.
+        # Before any share is sent, `add` raises SumFailed if nearly the same update was in a sum
+        # with other members (`learner.sums.repeats`).
         if round.steps and (distance := least_distance(self._job, **self._round_length)):
             self._masked.add(digest, [term.member for term in group], update.sketch(), distance)
         round.group = group
@@ -317,8 +307,7 @@ class SumExchange:
         buffers = payload if isinstance(payload, tuple) else (payload,)
         parts: list[Bytes] = [np.frombuffer(part, np.uint8) for part in buffers]
         other_count = len(round.group) - 1
-        # Small shares or slices arrive joined in a single buffer. Cut that buffer into one part for
-        # each member.
+        # Small shares or slices arrive joined in a single buffer.
         if len(parts) == 1 and len(parts[0]) == other_count * len(own):
             parts = list(parts[0].reshape(other_count, -1))
         if len(parts) != other_count:
@@ -334,7 +323,6 @@ class SumExchange:
         return {"records": self._trainer.samples[0], "drawn": self._trainer.drawn}
 
     def _joint_digest(self) -> str:
-        """Return the hash of the joint model, also during a round. The result is cached."""
         if not self._digest:
             joint = self._trainer.x if self._round is None else self._round.start
             self._digest = self._values.digest(joint[0])
@@ -344,11 +332,9 @@ class SumExchange:
 
     @contextmanager
     def serving(self, command: messages.Message) -> Iterator[None]:
-        """Wrap the handling of any command, so that the command cannot see this peer's own model.
+        """Give the trainer the joint model while `command` runs, and the own model afterwards.
 
-        During a round, the trainer gets the joint model for the duration of the block, and the own
-        model back afterwards. The commands in `_sees_own_model` are exempt. Raises LearnerError
-        (job) for a command in REFUSED.
+        Raises LearnerError (job) for a command in REFUSED.
         """
         if isinstance(command, REFUSED):
             raise LearnerError("job", NOT_HERE.format(type(command).__name__))
@@ -364,10 +350,9 @@ class SumExchange:
         if round is None or _sees_own_model(command):
             yield
             return
-        # The trainer's `x` differs from the joint model after the local steps. With the built-in
-        # trainer, it also differs during the steps. A script (`fails_unchanged`) is different:
-        # while it works, it holds its weights in its own process, `x` is still the joint model, and
-        # the script must not be given other weights.
+        # After the local steps, `x` is the own model. During them, that holds only for the built-in
+        # trainer. A script (`fails_unchanged`) trains in its own process, and leaves `x` unchanged.
+        # It must not be given other weights meanwhile.
         has_own_model = round.update is not None or not trainer.fails_unchanged
         own_model = trainer.x.to("cpu", copy=True) if has_own_model else None
         own_memory = algorithm.memory

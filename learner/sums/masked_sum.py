@@ -19,18 +19,18 @@ B. Each of the three masked words looks random, but their sum is a + b + c:
 
 The words form up to three *sections*, each with its own exponent and unit. Each section is padded
 with zeros to a multiple of 4 bytes. The bytes are then cut into n equal parts, regardless of the
-sections. Eight zero words follow each part; in the sum they show whether the masks have cancelled.
-With n = 3:
+sections. Eight *check words* follow each part. They are zero before the masking, so their sum is
+zero if the masks have cancelled. With n = 3:
 
     sections:  | parameters, 16 or 32 bits    | buffers, 32 bits | gradients, 16 bits | padding |
     cut into:  | part 0                   | part 1                   | part 2                   |
-    share j:   | part j                   | 8 zero words |
+    share j:   | part j                   | 8 check words |
 
 Only the algorithm `scaffold` has the third section, because it also averages the members'
 gradients. It also puts a few scalars about these gradients after the buffers.
 
 Rules kept here:
-- an update is masked once: `Update.mask` deletes the key before it does anything else;
+- an update is masked only once;
 - units are powers of two and come from exact fractions, so all machines get the same bits;
 - the units are large enough for the weighted mean of the members' bounds, so nothing is clipped;
 - gradients are in a sum only if every member with an update has them. Otherwise they would be
@@ -87,7 +87,7 @@ class SumFailed(Exception):
 class _Stretch:
     """Adjacent words of one section: either the whole section, or a piece of it."""
 
-    kind: int  # the section: PARAMETERS, BUFFERS or GRADIENTS
+    kind: int  # PARAMETERS, BUFFERS or GRADIENTS
     word: np.dtype[Any]  # the integer type
     place: slice  # where the words are, in bytes; in `Words.stretches`, within one share
     # The indices of the message's values that the words stand for. If there are more words than
@@ -97,9 +97,7 @@ class _Stretch:
 
 @dataclass(frozen=True, slots=True)
 class Words:
-    """The layout of a message as words: how many values each section has, and where its bytes are.
-    It holds no data.
-    """
+    """The layout of a message as words: the size and place of each section. It holds no data."""
 
     values: int  # the number of values in all sections together
     exact: int = 0  # the number of values in the second section: buffers and scalars
@@ -116,7 +114,7 @@ class Words:
 
     @property
     def size_bytes(self) -> int:
-        """The size of all sections together, without the zero words that end each share."""
+        """The size of all sections together, without the check words."""
         return int(self.sections[-1].place.stop)
 
     def slice_bytes(self, members: int) -> int:
@@ -133,8 +131,7 @@ class Words:
         sections: list[_Stretch] = []
         place = values = slice(0, 0)
         for kind, (word, count) in enumerate(types_and_counts):
-            # Each section begins where the previous one ends. Its size is rounded up to a multiple
-            # of 4 bytes; -(-a // b) divides and rounds up.
+            # -(-a // b) divides and rounds up.
             place = slice(place.stop, place.stop + 4 * -(-count * word.itemsize // 4))
             values = slice(values.stop, values.stop + count)
             sections.append(_Stretch(kind, word, place, values))
@@ -147,7 +144,7 @@ class Words:
         section. Their `place` counts from the first byte of the share.
         """
         share_bytes = self.slice_bytes(members)
-        part_bytes = share_bytes - CHECK_BYTES  # without the eight zero words
+        part_bytes = share_bytes - CHECK_BYTES
         part_start = number * part_bytes  # where this part begins in the whole message
         sections = self.sections
         for section in sections:
@@ -179,7 +176,7 @@ class Words:
                     slice(piece_start, piece_stop),
                     slice(value_start, value_stop),
                 )
-        # The eight zero words. They stand for no values, so their `kind` has no effect.
+        # The check words. They stand for no values, so their `kind` has no effect.
         yield _Stretch(BUFFERS, WIDE, slice(part_bytes, share_bytes), slice(0, 0))
 
     def units(self, group: Sequence[Term]) -> tuple[float, ...]:
@@ -225,9 +222,7 @@ class Update:
         self._message = message
         self._joint = joint
         self._words = words
-        # One public bound for each section.
         self.exponents = tuple(self._exponent(section.values) for section in words.sections)
-        # The private key, which is None after `mask`. `key` is the public key.
         self._secret: X25519PrivateKey | None = secret or X25519PrivateKey.generate()
         self.key = self._secret.public_key().public_bytes_raw()
 
@@ -260,38 +255,33 @@ class Update:
         mask = np.empty(4 * PIECE + BLOCK_BYTES, np.uint8)
         for number, share in enumerate(out):
             for stretch in self._words.stretches(number, members):
-                # Round the weighted update to words. Padding and the eight check words are zero.
                 words = share[stretch.place].view(stretch.word)
                 values = self._difference(stretch.values, scaled)
                 values *= factors[stretch.kind]
                 words[: len(values)] = np.rint(values, out=values)
-                words[len(values) :] = 0
-                # Apply the mask of each other member. Encrypting zeros yields the next random bytes
-                # of that mask.
+                words[len(values) :] = 0  # padding and check words
                 for add_or_subtract, stream in streams:
+                    # Encrypting zeros yields the next random bytes of this pair's mask.
                     stream.update_into(zeros[: words.nbytes], mask.data)
                     # Overflow wraps around, so this is arithmetic modulo 2**bits.
                     add_or_subtract(words, mask[: words.nbytes].view(stretch.word), out=words)
         return out
 
     def keep_gradients(self, group: Sequence[Term], mixed: Values) -> None:
-        """Adjust the mean gradients in `mixed`, the result of `add_mean`, for SCAFFOLD.
+        """Add the rounding error of this peer's gradients to their mean in `mixed` (`add_mean`).
 
-        SCAFFOLD adds a correction to each local gradient: the group's mean gradient minus this
-        peer's own gradient. But the mean was computed from rounded gradients. A gradient below the
-        unit is 0 in the mean, so the correction would be minus that gradient, and would cancel it.
-
-        So this method adds the rounding error of this peer's gradients to the mean, as a gossip
-        exchange does. A gradient below the unit then simply gets no correction.
+        SCAFFOLD adds a correction to each local gradient g: the group's mean gradient minus g. If
+        all members' gradients are rounded to 0, the correction would be −g, and would cancel g.
+        With the rounding error, the mean is g again, and the correction is 0. A gossip exchange
+        does the same.
         """
         if not self._words.has_gradient_section:
             return
         # `joint` has zeros for the gradients and scalars, so there the update is the message.
         gradient_indices = self._words.sections[GRADIENTS].values
         if not _sums_gradients(group):
-            # The gradients were left out of the sum. Write the mean that would result if all
-            # members with gradients had this peer's gradients. The first scalar is 1 or 0 at each
-            # member, so its mean is the weighted fraction of the members with gradients.
+            # The sum has no gradients. So assume that all members with gradients had this peer's.
+            # Their weighted fraction is the mean of the first scalar (see `Words.scalars`).
             fraction_with_gradients = mixed[gradient_indices.start - self._words.scalars]
             mixed[gradient_indices] = fraction_with_gradients * self._message[gradient_indices]
             return
@@ -310,7 +300,6 @@ class Update:
         weight = Fraction(group[self.place_in(group)].weight)
         weight_fraction = float(weight / sum(Fraction(term.weight) for term in group))
         factors = [np.float32(weight_fraction / unit) for unit in self._words.units(group)]
-        # A factor of 0 leaves the gradients out of the sum (see the rules of this module).
         if self._words.has_gradient_section and not _sums_gradients(group):
             factors[GRADIENTS] = np.float32(0)
         return factors
@@ -320,8 +309,7 @@ class Update:
 
         Number i is the sum of the values i, i + SKETCH, i + 2·SKETCH, and so on. Two sketches
         differ about as much as their updates do, relative to their norm. `learner.sums.repeats`
-        stores sketches to notice when nearly the same update would go into a second sum, which
-        could reveal it.
+        compares them.
         """
         parameter_count = self._words.sections[PARAMETERS].values.stop
         # Pieces are a multiple of SKETCH long, so they can be added up first and folded at the end.
@@ -334,9 +322,7 @@ class Update:
         return tuple(total.reshape(-1, SKETCH).sum(0).tolist())
 
     def place_in(self, group: Sequence[Term]) -> int:
-        """Return the index of this update's term in the group. Raises SumFailed if it is
-        missing.
-        """
+        """Return the index of this update's term in the group. Raises SumFailed without one."""
         for number, term in enumerate(group):
             if (term.key, tuple(term.exponents)) == (self.key, self.exponents):
                 return number
@@ -363,8 +349,7 @@ class Update:
 
 
 def _sums_gradients(group: Sequence[Term]) -> bool:
-    """Return whether the gradients go into this group's sum. They do if exactly those members have
-    gradients whose parameters have changed.
+    """Return whether each member has both an update and gradients, or neither.
 
     The exponents show both, because a section of zeros has MIN_EXPONENT.
     """
@@ -410,9 +395,7 @@ def check_group(group: Sequence[Term], *, kinds: int = 2) -> None:
 def _streams(
     secret: X25519PrivateKey, group: Sequence[Term], own: int, context: bytes
 ) -> list[tuple[np.ufunc, CipherContext]]:
-    """Return a pair for each other member: `np.add` or `np.subtract`, and the cipher that generates
-    the mask which this member has in common with it. `own` is this member's index in `group`.
-    """
+    """Like `mask_streams`, with `np.add` or `np.subtract` for each stream."""
     # The masks depend on a hash of the context and of the whole group. So they cancel only if all
     # members agree on all of it.
     terms = [(term.member, term.key, float(term.weight), term.exponents) for term in group]
@@ -438,7 +421,6 @@ def add_shares(
         np.add(first, second, out=total)
         for other in others:
             total += other
-    # Each member has masked zeros here, so the sum is zero if the masks have cancelled.
     if out[-CHECK_BYTES:].any():
         raise SumFailed(NOT_CANCELLED)
     return out
@@ -461,7 +443,6 @@ def add_mean(
     scratch = np.empty(PIECE, np.float32)
     for number, data in enumerate(slices):
         for stretch in words.stretches(number, len(slices)):
-            # Convert the words back to float32, without any padding, and multiply by the unit.
             mean = scratch[: stretch.values.stop - stretch.values.start]
             mean[:] = data[stretch.place].view(stretch.word)[: len(mean)]
             mean *= units[stretch.kind]
@@ -488,9 +469,7 @@ def next_joint(
 
 
 def _check_sizes(parts: Sequence[Bytes], words: Words) -> int:
-    """Return the size that each of these shares or slices must have. Raises SumFailed if one has
-    another size.
-    """
+    """Return the right size of a share or slice. Raises SumFailed if a part has another size."""
     size = words.slice_bytes(len(parts))
     if any(len(part) != size for part in parts):
         raise SumFailed(f"a member has sent a slice that does not have {size:,} bytes")

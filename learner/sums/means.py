@@ -71,8 +71,7 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
     invalid = _first_invalid(command.runs, values)
     if invalid is not None or not command.is_masked:
         return MeanStepDone(invalid)
-    # All floats are below 2**exponents[0], and all integers below 2**exponents[1].
-    exponents = _update(command.runs, values).exponents
+    exponents = _update(command.runs, values).exponents  # of the floats, and of the integers
     if exponents[1] > MASKED_INTEGER_BITS:
         raise SumFailed(f"a masked sum would round integers from 2**{MASKED_INTEGER_BITS} on")
     # Refuse the values if more than half of the nonzero floats would be rounded away.
@@ -93,7 +92,6 @@ def _check(command: means.CheckValues, values: Bytes) -> MeanStepDone:
 
 
 def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
-    """Mask the values, and return one share for each member."""
     members = len(command.group)
     update = _update(command.runs, values, X25519PrivateKey.from_private_bytes(command.secret))
     shares = pool.allocate(members * means.slice_bytes(command.runs, members, is_masked=True))
@@ -103,7 +101,7 @@ def _mask(command: means.MaskValues, values: Bytes, pool: Pool) -> Answer:
 
 
 def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answer:
-    """Average this member's share of all members' values, and return the slice."""
+    """Average the shares for this member's slice, and return that slice."""
     members = len(command.group)
     size = means.slice_bytes(command.runs, members, is_masked=command.is_masked)
     offset = command.place * size
@@ -116,19 +114,18 @@ def _reduce(command: means.ReduceShares, payload: Received, pool: Pool) -> Answe
         masked_sum.add_shares(shares, command.place, _words(command.runs), out)
         return MeanStepDone(), result
 
-    # Without masks, compute the weighted mean directly, one piece at a time.
     total_weight = math.fsum(term.weight for term in command.group)
-    out[-means.PADDING_BYTES :] = 0  # the pool's memory may hold an earlier mean
+    # The loop writes no padding, and the pool's memory may hold an earlier mean.
+    out[-means.PADDING_BYTES :] = 0
     factors = [term.weight / total_weight for term in command.group]
     work = np.empty((2, min(PIECE, size)))  # new arrays for each piece would get new pages
     for dtype, piece in _pieces(command.runs, offset, size):
         rows = [_read(share[piece], dtype) for share in shares]
         with np.errstate(invalid="ignore", over="ignore"):
             _write(_weighted_sum(rows, factors, work), out[piece], dtype)
-        # Find a member that has sent an invalid number. To save time, floats are checked only if
-        # the mean is not finite: NaN and infinity show in it, even with the weight 0. Two types are
-        # always checked. An I64 may be too large without that showing. And `_write` rounds the bits
-        # of a bfloat16, which can turn a NaN into 0.
+        # A member's NaN or infinity shows in the mean, even with the weight 0. So to save time, the
+        # rows are searched only if the mean is invalid. For two types, the mean can hide a bad
+        # number: an I64 that is too large, and a bfloat16 NaN, which `_write` may round to 0.
         if dtype in ("I64", "BF16") or not _is_valid(_read(out[piece], dtype)).all():
             for place, numbers in enumerate(rows):
                 if not _is_valid(numbers).all():
@@ -255,7 +252,7 @@ def _words(runs: DtypeCounts) -> Words:
 
 
 def _floats_first(runs: DtypeCounts) -> Iterator[tuple[str, slice, slice]]:
-    """Yield the type and the bytes of each piece of the values, and its positions in a message."""
+    """Yield each piece's type, its bytes in the values, and its indices in a masked message."""
     pieces = _pieces(runs, 0, means.values_bytes(runs))
     position = 0
     for dtype, piece in sorted(pieces, key=lambda typed: typed[0] not in FLOATS):

@@ -28,11 +28,12 @@ from learner.sums.masked_sum import SumFailed
 
 logger = logging.getLogger("learner")
 
-# Relative distances below which two updates count as the same. With 8 members whose updates all
-# differ by 0.1, the difference of two sums has a cosine of 0.97 with the missing update. The
-# smaller limit is for rounds that are known to draw only a part of the records: these repeat only
-# with the same batches, up to rounding errors.
+# Two updates count as the same if their distance is below this fraction of their norm. If each of 8
+# members repeats its update that closely, the difference of the two sums still has a cosine of 0.97
+# with the missing member's update.
 NEAR = 0.1
+# The limit for a round that is known to draw only a part of the records. Its update repeats only if
+# it draws the same batches, and then differs only by rounding errors.
 SAME_BATCHES = 0.01
 FILE = "masked-updates.json"
 KEPT = 32  # a run remembers its first KEPT updates and its last KEPT
@@ -75,8 +76,8 @@ class _Masked(msgspec.Struct, frozen=True):
 
 
 class MaskedUpdates:
-    """Remembers sketches of this peer's masked updates. They are never sent. Each run stores its
-    sketches beside its checkpoints, and also reads the sketches of all other runs that it may read.
+    """The sketches of this peer's masked updates, in this run and in the others. They are never
+    sent.
     """
 
     def __init__(self, folder: Path) -> None:

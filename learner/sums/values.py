@@ -25,22 +25,21 @@ class JointValues:
     """
 
     def __init__(self, algorithm: Algorithm) -> None:
-        # `fragments` describes the exchanged values of a model, and `message` those of a message.
-        # In both, `values` is their number, and `exact` counts the buffers and scalars among them.
+        # A job with secure aggregation has one fragment, number 1, with all exchanged values.
+        # `exact` counts the buffers and scalars among them.
         fragments = algorithm.fragments
         layout = algorithm.trainer.layout
         bits = 16 if algorithm.settings.gossip.wire == "bf16" else 32
         message = algorithm.part(1)
         # The scalars and gradients that follow the model.
         self._extra_values = message.values - fragments.values
-        gradients = message.int8_count
+        gradients = message.int8_count  # gossip would send these values in 8 bits
         self.words = Words(message.values, message.exact, bits, gradients, len(algorithm.scalars))
         self._ranges = fragments.ranges(1)
         self._is_whole = fragments.values == layout.dimension
         self._variances = torch.empty(0, dtype=torch.long)  # their places in a message
         if fragments.exact:
-            # Flag the variances in a whole model, and select from the flags as from a model.
-            # `parts` gives a view for each tensor.
+            # Flag the variances in a whole model, and then keep the flags of the exchanged values.
             flags = torch.zeros(layout.dimension, dtype=torch.bool)
             for entry, part in zip(layout.entries, layout.parts(flags), strict=True):
                 part.fill_(entry.name.endswith(VARIANCE))
@@ -56,9 +55,11 @@ class JointValues:
         return pad(joint, (0, self._extra_values)) if self._extra_values else joint
 
     def mend(self, joint: Tensor) -> None:
-        """Clamp to 0 the variances in `joint`, float32 [m], that rounding has made negative. The
-        rounding unit follows from the largest change of all buffers, so it can exceed a layer's
-        epsilon."""
+        """Clamp to 0 the variances in `joint`, float32 [m], that rounding has made negative.
+
+        A layer adds its epsilon before it takes the square root, but that may be too little: the
+        unit follows from the largest change of all buffers.
+        """
         joint[self._variances] = joint[self._variances].clamp_min(0)
 
     def digest(self, x: Tensor) -> str:
