@@ -8,8 +8,7 @@ Rules kept here:
 - outside steps, the method `module` gives the module its own weights again, so that no evaluation
   or export can change x;
 - in a private job, only known types of layers get views of x. Another layer could write to its
-  weights, and so put information about a record into the model without noise. `OneModule` decides
-  that, and passes it to `_prepare` as `may_share`.
+  weights, and so put information about a record into the model without noise (`may_share`).
 
 The CPU keeps using copies, because its results depend on the alignment of memory: with views, a job
 would give other bits than before.
@@ -32,9 +31,7 @@ class Accelerated(OneModule):
     _has_views = False  # whether the module's weights are views of x at the moment
 
     def gradients_and_losses(self, x: Tensor, batches: Sequence[Tensor]) -> tuple[Tensor, Tensor]:
-        """Return the gradient [1, d] and the loss [1] of one batch, at the weights x.
-
-        The forward pass may update buffers, such as BatchNorm statistics. They are written to x."""
+        """Return the gradient [1, d] and the loss [1] of one batch, at the weights x."""
         (batch,) = batches
         self._prepare(x, may_share=True)
         try:
@@ -51,7 +48,7 @@ class Accelerated(OneModule):
                     view.copy_(tensor.grad)
         finally:
             self._model.zero_grad()
-        if self._layout.has_buffers:
+        if self._layout.has_buffers:  # the forward pass may have updated them
             for tensor, view in self._pairs(x, shared=False):
                 view.copy_(tensor.detach())
         return gradients, loss.detach()[None]

@@ -1,7 +1,7 @@
 """Builds the built-in trainer from a job and a data set.
 
 A real peer calls `one_peer`, and the laboratory calls `many_peers`. This module also computes the
-digests and marks by which peers check that their models fit together.
+digests and marks that peers compare.
 """
 
 from __future__ import annotations
@@ -223,7 +223,8 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
     the class names, and either the base or the frozen weights of the model x, float32 [d].
     """
     body = dataset.base.digest if dataset.base else frozen_mark(layout, x)
-    # If earlier releases would keep other layers personal, the digest must differ from theirs.
+    # Earlier releases may take other layers for the head. If the head is personal, they then send
+    # other layers, so the digests must differ.
     head = "another head" if layout.has_other_head else ""
     compared = [item for item in (dataset.class_names, body, head) if item]
     if not compared:
@@ -233,9 +234,7 @@ def compatibility_digest(layout: Layout, dataset: Dataset, x: Tensor) -> str:
 
 
 def describe(layout: Layout, dataset: Dataset, x: Tensor) -> str:
-    """Describe for the owner what that digest covers: '6 tensors, 9,098 values, classes cat,
-    dog'.
-    """
+    """Describe a model for the owner: '6 tensors, 9,098 values, classes cat, dog'."""
     mark = frozen_mark(layout, x)
     names = ", ".join(dataset.class_names)
     texts = [layout.text, f"frozen weights {mark}" if mark else "", names and f"classes {names}"]
@@ -259,10 +258,9 @@ def frozen_mark(layout: Layout, x: Tensor) -> str:
 
 
 def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
-    """Hash each weight that `model.trained` freezes, and each buffer of the frozen layers that is
-    not exchanged (`gossipd.script.model.frozen`). A base needs no marks, because the job has its
-    digest. A job that freezes as earlier releases did (`freezes_as_released`) has no marks of
-    buffers.
+    """Return a mark for each weight that `model.trained` freezes (`gossipd.script.model.frozen`).
+
+    A base needs no marks, because the job has its digest.
     """
     if not job.model.freezes:
         return ()
@@ -270,7 +268,8 @@ def frozen_marks(job: Job, trainer: LocalTraining) -> tuple[str, ...]:
     sent = set(trainer.layout.names)
     tensors: dict[str, Tensor] = {n: w for n, w in module.named_parameters() if not w.requires_grad}
     if not job.model.freezes_as_released:
-        # Buffers that are not saved are computed by the model's code, and may have rounding errors.
+        # Unlike earlier releases, also mark the frozen layers' buffers that are not sent. Skip
+        # those outside the state_dict: the model's code computes them, with rounding errors.
         still = (still_buffers(module) & module.state_dict().keys()) - sent
         buffers = module.named_buffers()
         tensors |= {n: buffer for n, buffer in buffers if n in still and buffer.is_floating_point()}

@@ -26,8 +26,8 @@ def is_rate_of_few(job: Job, data: Dataset, min_records: int) -> bool:
     # outcome.
     cells = [patients]
     if task.has_classes:
-        # With two classes, an empty class counts as too small. Otherwise a missing intercept would
-        # prove that the site has at least one event.
+        # With two classes, an empty class counts as too small. If it did not, a site without an
+        # intercept would be known to have at least one event.
         classes = range(2) if data.classes == 2 else torch.unique(y).tolist()
         cells += [patients[y == value] for value in classes]
     elif task.gives_probabilities:  # several yes/no labels

@@ -26,15 +26,15 @@ class GradientCorrection:
         self._steps = 0
 
     def use(self, correction: Correction | None, device: torch.device) -> None:
-        """Begin to sum up gradients, and to add `correction` to them. None means no correction."""
+        """Begin to sum up gradients, and to add `correction` to them unless it is None."""
         self._is_on = True
         if correction is not None:  # the lookahead is used once, so it stays on the CPU
             correction = Correction(correction.gradient.to(device), correction.lookahead)
         self._correction = correction
 
     def apply(self, gradients: Tensor, weights: Tensor) -> None:
-        """Add a step's gradients to the sum. Then correct the gradients and the weights in
-        place.
+        """Add a step's gradients to the sum, and then correct them in place. In one step of the
+        round, also add the lookahead to the weights.
         """
         if not self._is_on:
             return

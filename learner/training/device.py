@@ -3,8 +3,8 @@
 Rules kept here:
 - a device is taken only if a small calculation works on it: a driver may be too old, or another
   process may use the GPU exclusively;
-- what a step needs is on the device. Messages between peers, mixing and checkpoints are on the CPU,
-  so that peers and checkpoints do not depend on devices. So are copies that undo a command;
+- only what a step needs is on the device. Messages, mixing, checkpoints and the copies that undo a
+  command are on the CPU, so that peers and checkpoints do not depend on devices;
 - a GPU that cannot be used is never replaced by the CPU in silence.
 """
 
@@ -23,7 +23,6 @@ from learner.errors import LearnerError
 
 CPU = torch.device("cpu")
 ACCELERATORS = ("cuda", "xpu", "mps")
-# The advice in all messages about a GPU that does not work.
 CHECK = (
     "check that nvidia-smi shows the GPU, that this PyTorch is built for it, and that the service"
     " or container lets gossipd use it (gossipd manual operations)"
@@ -60,8 +59,7 @@ def choose(name: str) -> torch.device:
 def missing_gpu(setting: str, used: torch.device, last: str) -> Message:
     """Return a warning for the owner if the CPU trains although a GPU is expected, else NO_MESSAGE.
 
-    `setting` is `learner.device`, and `used` is the chosen device. `last` is the device on which
-    this peer has trained before, or ''.
+    `setting` is `learner.device`. `last` is the device on which this peer has trained, or ''.
     """
     # Only "auto" can fall back to the CPU.
     if setting != "auto" or used != CPU:
@@ -89,7 +87,6 @@ def accelerators() -> list[torch.device]:
 
 
 def _works(device: torch.device) -> bool:
-    """Whether a small calculation gives the right result on the device."""
     try:
         return float(torch.ones(2, device=device).sum()) == 2
     except (RuntimeError, AssertionError):  # torch's errors about drivers, memory and missing parts
@@ -97,8 +94,7 @@ def _works(device: torch.device) -> bool:
 
 
 class RandomStates:
-    """One peer's own states of torch's global random generators, from which dropout draws. There is
-    one state for the CPU, and a second state if the peer trains on another device.
+    """One peer's own states of torch's global random generators, from which dropout draws.
 
     Several peers may train in one process, as in a simulation. With its own states, a peer's random
     numbers do not depend on what the other peers draw.
@@ -107,8 +103,7 @@ class RandomStates:
     def __init__(self, state: Tensor, device: torch.device) -> None:
         """`state`: a random state of the CPU, uint8. The device's first state follows from it."""
         self._device = device
-        # The CPU's state comes first.
-        self._states: list[Tensor] = []
+        self._states: list[Tensor] = []  # the CPU's, and then the device's if that is another one
         self.restore({"random": state})
 
     @contextmanager
@@ -125,9 +120,7 @@ class RandomStates:
             self._write(previous_states)
 
     def state(self) -> dict[str, Tensor]:
-        """Return copies of the states, for a checkpoint. The key `random` has the CPU's state,
-        uint8. A key such as `random.cuda` has the state of the other device, if there is one.
-        """
+        """Return copies of the states, uint8, for a checkpoint."""
         names = ("random", f"random.{self._device.type}")
         return {name: state.clone() for name, state in zip(names, self._states, strict=False)}
 
@@ -141,13 +134,11 @@ class RandomStates:
             self._states.append(self._derived() if saved is None else saved.clone())
 
     def _derived(self) -> Tensor:
-        """Derive a state for the device's generator from the CPU's state."""
         digest = hashlib.blake2b(self._states[0].numpy().tobytes(), digest_size=7).digest()
         generator = torch.Generator(self._device)
         return generator.manual_seed(int.from_bytes(digest, "big")).get_state()
 
     def _read(self) -> list[Tensor]:
-        """Return the current states of torch's global generators, in the order of `_states`."""
         states = [torch.get_rng_state()]
         if self._device != CPU:
             module = torch.get_device_module(self._device)
@@ -155,7 +146,6 @@ class RandomStates:
         return states
 
     def _write(self, states: list[Tensor]) -> None:
-        """Set torch's global generators to `states`, which are in the order of `_states`."""
         torch.set_rng_state(states[0])
         if self._device != CPU:
             module = torch.get_device_module(self._device)

@@ -130,7 +130,6 @@ def evaluate(
         chosen = kept_samples(len(y), all_predictions.width)
         all_predictions = all_predictions if chosen is None else all_predictions.only(chosen)
         return Evaluation(None, mean, len(y), predictions=all_predictions if keeps else None)
-    # The usual case: add up the losses and the correct answers batch by batch.
     batch_size = portion_size(x, batch_size)
     correct_count = 0.0
     loss = 0.0
@@ -185,12 +184,10 @@ def scored(
     """
     if (predicted := evaluation.predictions) is None:
         return evaluation
-    # Find the targets to which the constant answer is fitted, and the mask of the choosing half. If
-    # only some outputs were kept, the mask is reduced to the same samples.
     is_built_in_trainer = len(data.y_test) > 0  # a script's data set is empty
     if is_built_in_trainer:
         y_train = data.y_train
-        is_choosing = data.choosing
+        is_choosing = data.choosing  # the mask of the choosing half
         predicted = _with_groups(predicted, data)
         if (kept := kept_samples(len(is_choosing), predicted.width)) is not None:
             is_choosing = is_choosing[kept]
@@ -222,7 +219,6 @@ def scored(
             "choosing": _counts(predicted.only(is_choosing), scoring),
             "reporting": _counts(predicted.only(~is_choosing), scoring),
         },
-        # A test statistic for how clearly the model beats the constant answer.
         lead=lead(scoring.task, predicted, constant),
         # Equal outputs for all records suggest a dead network. `with_dead_units` inspects the
         # layers.
@@ -245,18 +241,16 @@ def scored(
 
 def _dead_fraction(model: nn.Module, x: Inputs) -> float:
     """Return the largest fraction of dead units or channels in any ReLU layer. A unit is dead if it
-    is 0 for a whole sample of the inputs x. No gradient reaches it, so it stays dead.
+    is 0 for every record of one batch from x. No gradient reaches it, so it stays dead.
     """
     fractions = [0.0]
 
     def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
-        """Note the fraction of dead units in one ReLU layer; this is a forward hook."""
         # Make one row for each unit. The units are the channels of pictures [n, c, h, w], and
         # otherwise the last dimension.
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
         fractions.append(float((units.amax(1) <= 0).float().mean()))
 
-    # Use one small batch of samples that are spread evenly over the data.
     sample_indices = torch.linspace(
         0, x.shape[0] - 1, min(x.shape[0], portion_size(x, PORTION))
     ).long()
@@ -307,8 +301,7 @@ def scoring_of(job: Job, data: Dataset) -> Scoring:
     except ValueError as error:
         raise LearnerError("job", f"data.event: {error}") from None
     best_by = job.training.best_by
-    # `best_by` is the metric that selects the best model. Refuse a metric that the task has in
-    # general, but not with this number of classes.
+    # Refuse a metric that the task has in general, but not with this number of classes.
     if len(data.y_train) and best_by in (
         metrics_of(task).keys() - metrics_of(task, data.classes).keys()
     ):
@@ -379,7 +372,6 @@ def losses(
 
 @contextmanager
 def _evaluation_mode(model: nn.Module) -> Iterator[None]:
-    """Put the model into evaluation mode, and afterwards give each module its previous mode."""
     modes = [(module, module.training) for module in model.modules()]
     model.eval()
     try:

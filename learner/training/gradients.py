@@ -83,11 +83,7 @@ class Computation(Protocol):
 
 
 class OneModule:
-    """One peer (n = 1) and any module, also with dropout and BatchNorm, on any device.
-
-    Dropout uses torch's global generators. Their states are replaced by the peer's own during the
-    gradient computation and restored afterwards.
-    """
+    """One peer (n = 1) and any module, also with dropout and BatchNorm, on any device."""
 
     def __init__(
         self,
@@ -104,9 +100,9 @@ class OneModule:
         computation runs on the model's device. `random` is the first state of the CPU's random
         generator.
 
-        If `secret` is given, each step of a private job draws a new random state from it. A dropout
-        mask depends on a record's position in the batch, so masks must be neither known nor
-        repeated.
+        If `secret` is given, each step of a private job draws a new random state from it. A
+        record's dropout mask depends on its position in the batch, and so on the other records.
+        That is private only if the masks are neither known nor repeated.
         """
         self._secret = secret
         self._model = model
@@ -132,9 +128,7 @@ class OneModule:
             loss = self._loss(batch)
             gradients = torch.autograd.grad(loss, list(self._trained.values()), allow_unused=True)
         by_name = dict(zip(self._trained, gradients, strict=True))
-        # The forward pass may have updated buffers such as BatchNorm's statistics. Copy them back
-        # into x.
-        if self._layout.has_buffers:
+        if self._layout.has_buffers:  # the forward pass may have updated them
             x[0] = self._layout.flatten(self._model)
         return self._flat(by_name)[None], loss.detach()[None]
 
@@ -160,7 +154,6 @@ class OneModule:
         self._train()
 
     def _train(self) -> None:
-        """Training mode, but not for layers that are not trained."""
         self._model.train()
         for layer in self._still_layers:
             layer.eval()
@@ -249,9 +242,7 @@ class ManyPeers:
             record_losses = self._objective.losses(outputs.flatten(0, 1), targets.flatten(0, 1))
         record_losses = record_losses.view_as(sample_weights)
         sums = torch.empty_like(x)  # all of it is written: plain models have no buffers
-        # The loss is the plain sum over the real samples, without the padding. Each record's
-        # gradient is computed from the inputs and outputs in `layers`, clipped, and added to
-        # `sums`.
+        # Sum the losses of the real samples, without the padding.
         per_record.of_linear_layers(
             (record_losses * (sample_weights > 0)).sum(), layers, clip, self._layout, sums
         )
@@ -277,12 +268,9 @@ class ManyPeers:
         `layers` is given, store each linear layer's input and output in it.
         """
         views = self._layout.stacked(weights)  # by name: each tensor of all n models, [n, …]
-        # The loop visits a `Beside` just before its linear layer. It is kept here for that one
-        # step, to join the layer's input and output.
-        beside = None
-        # Go through the layers, and replace each layer with weights by a batched product over the n
-        # peers. A layer without weights may occur several times in the sequence, so duplicates are
-        # kept.
+        beside = None  # a `Beside` whose linear layer comes next in the loop
+        # The model's `forward` has the weights of only one peer. So walk through its layers, and
+        # compute each layer with weights for all n peers. A layer without weights may occur twice.
         for name, layer in self._model.named_modules(remove_duplicate=False):
             if isinstance(layer, Beside):
                 beside = layer
@@ -319,8 +307,7 @@ class ManyPeers:
         self, x: Tensor, inputs: Inputs, labels: Tensor, *, keeps: bool = False
     ) -> list[Evaluation]:
         evaluations: list[Evaluation] = []
-        # Inputs that are not one tensor are too large for many peers at once. Evaluate the peers
-        # one by one.
+        # Inputs that are not one tensor are too large for many peers at once.
         if not isinstance(inputs, Tensor):
             return [
                 evaluate(
@@ -422,7 +409,7 @@ def is_plain(model: nn.Module) -> bool:
 
 
 def flattens_first(model: nn.Module, input_shape: tuple[int, ...]) -> bool:
-    """Whether the linear layers of a plain model get one vector a sample."""
+    """Whether the linear layers of a plain model get one vector for each sample."""
     return len(input_shape) == 1 or isinstance(next(model.children(), None), nn.Flatten)
 
 

@@ -40,8 +40,7 @@ class Leaks:
         self._sent: tuple[Tensor, Tensor] | None = None
 
     def measure(self, model: nn.Module, *, is_mixed: bool) -> Guesses | None:
-        """Call this first with the model as it is sent, and then with the mixed model. The second
-        call returns the result."""
+        """Return None for the sent model, and the attack's result for the mixed one after it."""
         record_losses = self._losses(model)
         sent = self._sent
         self._sent = None if is_mixed else record_losses
@@ -49,8 +48,8 @@ class Leaks:
 
     def _losses(self, model: nn.Module) -> tuple[Tensor, Tensor]:
         """Return the model's loss on each sampled training record, and on each held-out one."""
-        # A survival model has no loss for a single record. Its misfits are computed for both sets
-        # together, so that they use the same baseline hazard.
+        # A survival model has no loss for a single record, so `task.misfits` stands in for it. Both
+        # samples go into one call, so that they get the same baseline hazard.
         if not (task := self._objective.task).has_own_losses:
             x, y = (torch.cat(pair) for pair in zip(self._members, self._others, strict=True))
             misfits = task.misfits(predictions(model, x, y, objective=self._objective).outputs, y)

@@ -36,9 +36,7 @@ class Progress:
     step_s: float = field(default=0.0, compare=False)  # a script's seconds in a typical step
 
     def followed_by(self, later: Progress) -> Progress:
-        """Combine this progress with a later one. For other metrics than the loss, later values
-        win.
-        """
+        """Add up both. The losses are averaged by steps, and the later `figures` win."""
         steps = self.steps + later.steps
         losses = self.losses if later.losses is None else later.losses
         if self.losses is not None and later.losses is not None and steps:
@@ -90,8 +88,9 @@ class Correction:
 class ScalesSteps(Protocol):
     """A trainer whose steps `scaffold` may shorten (`learner.job.damping`)."""
 
-    scaling: Scaling  # of the next steps; during a mixing, what the partners have agreed on
-    optimizer_kind: str  # of the last steps
+    # How the next steps are shortened. While models are mixed, it has the partners' agreed scaling.
+    scaling: Scaling
+    optimizer_kind: str  # of the last steps: "sgd", "adaptive", or '' if they cannot be shortened
 
 
 @runtime_checkable

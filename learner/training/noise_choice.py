@@ -18,9 +18,7 @@ NO_EPSILON = 1e-6  # an ε so small that it allows no step
 
 
 def choose_noise(trainer: LocalTraining, job: Job, command: ScheduleNoise) -> NoiseScheduled:
-    """Choose the noise, let the trainer use it from now on, and return the reply to the command.
-    Raises LearnerError.
-    """
+    """Choose the noise, and let the trainer use it from now on. Raises LearnerError."""
     round_steps = trainer.round_steps
     # The last `privacy.settle` rounds only average models, and so spend no ε.
     rounds = max(0, job.training.rounds - job.privacy.settle - command.round + 1)
@@ -28,6 +26,7 @@ def choose_noise(trainer: LocalTraining, job: Job, command: ScheduleNoise) -> No
         trainer.use_noise(0.0)
         return NoiseScheduled(0.0, 0.0, round_steps, rounds)
     taken = [(is_of_run, Steps(*entry)) for is_of_run, *entry in command.taken]  # type: ignore[arg-type]
+    # `declared` is an ε that this run has spent besides the steps in `taken`.
     chosen = noise_schedule(
         replace(job.privacy, epsilon=max(NO_EPSILON, job.privacy.epsilon - command.declared)),
         rate=trainer.rate,

@@ -19,12 +19,12 @@ from learner.job.settings import Job
 class Objective:
     """A task and a precision. Losses are always computed in float32."""
 
-    target: str = tasks.DEFAULT  # the name of the task: the job's `data.target`
-    precision: str = "fp32"  # the job's `training.precision`; any other value means bfloat16
+    target: str = tasks.DEFAULT  # the name of the task
+    precision: str = "fp32"  # any other value means bfloat16
 
     @classmethod
     def of(cls, job: Job) -> Objective:
-        """The objective of a job."""
+        """Take both fields from the job's settings."""
         return cls(job.data.target, job.training.precision)
 
     @property

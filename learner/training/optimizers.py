@@ -30,7 +30,7 @@ SGD = plain(torch.optim.SGD)
 Adam = plain(torch.optim.Adam)
 AdamW = plain(torch.optim.AdamW)
 
-MIN_LOSS_RATIO = 0.02  # The loss ratio is clamped to this range.
+MIN_LOSS_RATIO = 0.02
 MAX_LOSS_RATIO = 2.0
 # A lower bound for the constant answer's loss. At a site with hardly any events, the constant
 # answer is nearly perfect. The loss ratio would then be large, although the targets are not noisy.
@@ -71,13 +71,12 @@ def _schedule_factor(settings: Optimizer, at: int, done: float) -> float:
 
 def _penalty_factors(job: Job, layout: Layout, device: torch.device) -> Tensor:
     """Return the factor of the penalty for each value of a model, float32 [d]."""
-    # Parameters get 1. The vector ends with those that the job freezes and the buffers; they get 0.
+    # Frozen parameters and buffers, which end the vector, get 0.
     unfrozen_values = layout.trained - layout.fixed
     factors = (torch.arange(layout.dimension, device=device) < unfrozen_values).float()
-    # The exceptions below write to these views of `factors`, one for each tensor.
     views = list(zip(layout.entries, layout.parts(factors), strict=True))
     trained_biases = [view for entry, view in views if entry.name.endswith("bias") and view.any()]
-    if trained_biases:
+    if trained_biases:  # the last layer's bias
         trained_biases[-1].zero_()
     # When a pretrained model is fine-tuned whole, penalize only the new head. The penalty would
     # pull the pretrained weights towards 0.
@@ -127,8 +126,7 @@ class Penalty:
         - `losses`: each model's loss on its current batch, [n].
         - `records`: for each model, the number of training records of all peers.
         - `batch`: the batch size.
-        - `lr_factor`: how the job scales its learning rate with the number of peers
-          (`Optimizer.factor`).
+        - `lr_factor`: how the job scales its learning rate with the number of peers.
         """
         optimizer = self._job.optimizer
         max_strength = MAX_PENALTY_TIMES_LR / (optimizer.lr * lr_factor or 1.0)

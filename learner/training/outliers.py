@@ -3,18 +3,18 @@
 A batch is judged before an optimizer or an algorithm sees its gradient, so every algorithm and mode
 is covered. Scripts take their steps themselves: see `gossipd.script.guard.outliers`.
 
-Theory of operation. A gradient that exceeds the recent ones by more than the factor JUMP is
-suspicious. The trainer then *rehearses* its next steps twice, with and without that batch, and
-undoes both tries. The batch is replaced only if the model is worse with it, or if a value is not
-finite. An *accident* is a batch that was replaced, or whose effect was limited.
+Theory of operation. The *usual norm* is the largest norm of the recent gradients. A gradient that
+exceeds it by more than the factor JUMP is suspicious. The trainer then *rehearses* its next steps
+twice, with and without that batch, and undoes both tries. The batch is replaced only if the model
+is worse with it, or if a value is not finite. An *accident* is a batch that was replaced, or whose
+effect was limited.
 
 Rules kept here:
-- a suspicion costs only time: without evidence of harm, training gives the same bits;
+- without evidence of harm, training gives the same bits as without the guard;
 - the clipped gradient is judged, because clipping has already made an extreme one harmless;
 - a single batch may spoil running statistics without raising the training loss. Then it is still
   used: BatchNorm's statistics are put back, and Adam gets its gradient at the usual size;
-- a single batch does not raise the limit, so a bad record is caught in every epoch;
-- after MAX_REPLACED successive batches, the cause is no single record. The next one is used;
+- a single batch does not raise the usual norm, so a bad record is caught in every epoch;
 - private jobs have no guard. Their clipping bounds each record, and another batch would spend
   privacy that was not counted.
 """
@@ -80,7 +80,6 @@ class BatchGuard:
 
     def __init__(self, trainer: Trainer) -> None:
         self._trainer = trainer
-        # The module's running statistics. `_buffers` uses them if `x` has no buffers.
         self._statistics = running_statistics([trainer.module()])
         self._recent: deque[float] = deque(maxlen=RECENT_STEPS)  # norms of gradients
         self._replaced = 0  # the number of batches that were replaced
@@ -96,8 +95,7 @@ class BatchGuard:
                 return batch
             # The batch is dropped, so undo what its forward pass did to the running statistics.
             _put_back(self._buffers(), before)
-        # So many bad batches in succession are no accident. Use the next one, and take its norm as
-        # normal.
+        # No single record spoils so many batches. Use the next one, and take its norm as usual.
         batch = draw()
         if math.isfinite(gradient := _gradient_norm(batch)):  # otherwise the trainer will fail
             self._replaced += MAX_REPLACED
@@ -132,7 +130,6 @@ class BatchGuard:
         statistics_norm = _norm(self._buffers())
         if not math.isfinite(gradient_norm + statistics_norm):
             return None
-        # 1. The normal case: neither the gradient nor the running statistics have jumped.
         usual_norm = max(self._recent, default=MIN_SCALE)
         statistics_norm_before = _norm(before)
         statistics_jumped = statistics_norm > JUMP * statistics_norm_before
@@ -140,14 +137,11 @@ class BatchGuard:
             self._recent.append(gradient_norm)
             return batch
 
-        # 2. The batch is suspicious, so try the next steps without it. At the start of training
-        # there are no recent norms; then the gradients of these steps give the usual norm.
         without_batch = self._rehearse(None, draw, before, limit=JUMP * usual_norm)
+        # At the start of training there are no recent norms, so the rehearsal gives the usual one.
         if not self._recent and math.isfinite(without_batch.gradient):
             usual_norm = without_batch.gradient
         is_limited = False
-        # 3. The gradient has jumped. Try the same steps with the batch, and replace the batch if
-        # the losses are worse.
         if gradient_norm > JUMP * usual_norm:
             with_batch = self._rehearse(batch, draw, before, limit=JUMP * usual_norm)
             if _is_worse(with_batch.losses, without_batch.losses, float(batch.losses)):
@@ -161,16 +155,14 @@ class BatchGuard:
                 # but scale its gradient down to the usual norm.
                 batch = replace(batch, gradients=batch.gradients * (usual_norm / gradient_norm))
                 is_limited = True
-        # 4. The statistics have jumped. Undo the batch's effect on them if normal batches leave
-        # them nearer to the old norm than to the new norm. On a logarithmic scale, that is
-        # normal² < new · old.
+        # Undo a jump of the statistics, unless the following batches cause it too. They do not if
+        # their norm is below the geometric mean of the norms before and after this batch.
         if (
             statistics_jumped
             and without_batch.statistics**2 < statistics_norm * statistics_norm_before
         ):
             _put_back(self._buffers(), before)
             is_limited = True
-        # A single large batch must not raise the usual norm.
         self._recent.append(min(gradient_norm, usual_norm))
         if is_limited:
             self._limited += 1
@@ -217,8 +209,10 @@ class BatchGuard:
 
 def _is_worse(losses: list[float], others: list[float], suspected: float) -> bool:
     """Return whether most `losses` are clearly above the `others`. A majority is needed, because a
-    single batch may have a bad record itself. If the loss can be negative, it must also be far from
-    `suspected`, the loss of the suspected batch (as in `gossipd.script.guard.evidence`).
+    single batch may have a bad record itself.
+
+    A loss that can be 0 or negative may jump with each reward, as in reinforcement learning. It
+    then counts only if its size is far from `suspected`, the loss of the suspicious batch.
     """
     is_loss_positive = min(others) > 0
     worse = sum(

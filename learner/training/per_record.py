@@ -2,7 +2,7 @@
 
 The source is Abadi et al., "Deep learning with differential privacy", CCS 2016, Algorithm 1.
 `learner.training.gradients` chooses one of four methods:
-- `of_module` works for every model: it computes each record's gradient from that record alone;
+- `of_module` is the general one: vmap computes each record's gradient from that record alone;
 - `of_sequence` is faster. It computes with all records at once, so it is only for layers that treat
   each record by itself (`is_sequence`);
 - `one_by_one` is for the networks of other libraries, whose code vmap cannot run;
@@ -35,7 +35,6 @@ from learner.training.torch_internals import has_hooks
 # Values of single gradients that are in memory at a time: 512 MB.
 MAX_VALUES = 1 << 27
 
-# Layers that treat each record by itself.
 BY_RECORD = (
     nn.Sequential, nn.Linear, nn.Conv2d, nn.Flatten, nn.Identity, nn.Dropout, nn.MaxPool2d,
     nn.AvgPool2d, nn.AdaptiveAvgPool2d, nn.GroupNorm, nn.LayerNorm, nn.ReLU, nn.LeakyReLU, nn.Tanh,
@@ -44,8 +43,9 @@ BY_RECORD = (
 
 
 def is_sequence(model: nn.Module) -> bool:
-    """Whether `of_sequence` can be used: nested sequences of known layers, of which linear layers
-    and plain convolutions are trained."""
+    """Whether `of_sequence` can be used. All layers must be in BY_RECORD, and only linear layers
+    and plain convolutions may have trained weights.
+    """
     layers = list(model.modules())
     return (
         isinstance(model, nn.Sequential)
@@ -104,8 +104,8 @@ def of_sequence(
         name: _columns(layers[name], inputs, slope.float())
         for (name, (inputs, _)), slope in zip(seen.items(), slopes, strict=True)
     }
-    # Step 2: the squared norm of each record's gradient, over all layers. a is a layer's input, and
-    # z its slope. With one position, the norm follows without computing the gradient.
+    # Step 2: the squared norm of each record's gradient, over all layers. `_columns` explains a and
+    # z. With one position, as in most linear layers, the norm follows without the gradient.
     squares = torch.zeros(len(x), device=x.device)
     record_gradients = {}
     for name, (a, z) in parts.items():
@@ -164,8 +164,7 @@ def of_module(
             outputs = functional_call(model, weights, (record[None],))
         return objective.losses(outputs, target[None])[0]
 
-    # vmap computes the gradients of many records at once, each with its own dropout. The records
-    # are taken in portions, so that their gradients fit into MAX_VALUES.
+    # With "different", each record gets its own dropout mask.
     per_record = vmap(grad_and_value(loss), in_dims=(None, 0, 0), randomness="different")
     portion = max(1, MAX_VALUES // sum(weight.numel() for weight in trained.values()))
     sums = {name: torch.zeros_like(weight) for name, weight in trained.items()}
@@ -219,10 +218,10 @@ def of_linear_layers(
 ) -> None:
     """Write the sums for n stacked models into `sums`, float32 [n, d].
 
-    `layers` are the inputs a [n, b, i] and outputs z [n, b, o] of linear layers; `loss` is the sum
-    over all records. A record's gradient of the weight is ∂z ⊗ a, so its norm is ‖∂z‖·‖a‖, and no
-    gradient of a single record is made (Goodfellow, "Efficient per-example gradient computations",
-    2015).
+    `layers` has each linear layer's input a [n, b, i] and its output [n, b, o]. `loss` is the sum
+    over all records. A record's gradient of the weight is slope ⊗ a, so its norm is ‖slope‖·‖a‖,
+    and no gradient of a single record is made (Goodfellow, "Efficient per-example gradient
+    computations", 2015).
     """
     slopes = torch.autograd.grad(loss, [z for _, z in layers.values()])
     parts = layout.stacked(sums)

@@ -44,8 +44,8 @@ class PrivateGradients:
         self._random = random
         self._job = job
         self.trained = layout.trained - layout.fixed  # the number of values that get noise
-        # The indices of the values that get noise. If `layout.fixed` is not 0, the frozen weights
-        # follow all the others, so a slice is enough. Otherwise they may be anywhere.
+        # Their indices. Weights that the job freezes (`layout.fixed`) follow all the others, so a
+        # slice is enough. Those that the model's own code freezes may be anywhere.
         self._noised: slice | Tensor = slice(0, self.trained)
         if frozen is not None and not layout.fixed:
             self._noised = (~frozen[: layout.trained]).nonzero().flatten()
@@ -53,13 +53,12 @@ class PrivateGradients:
         self._noise: Tensor | None = None  # each peer's noise multiplier σ, float64 [n, 1]
 
     def use_noise(self, noise: Sequence[float], x: Tensor) -> None:
-        """Use this standard deviation for each peer, relative to the clipping norm. Call it before
-        the first gradient, with the models x, float32 [n, d].
+        """Set each peer's noise multiplier σ, before the first gradient. x has the models, [n, d].
 
         Raises LearnerError (job) if the noise would hide Byzantine peers from a robust rule. The
-        models of two honest peers differ by the noise of a step, lr·σ·clip·√(2d) / batch size.
-        Measured with two Byzantine peers among six neighbours: beyond twice the norm of the first
-        model, the rule cannot tell them apart.
+        noise of one step moves two honest models apart by lr·σ·clip·√(2d) / batch size. If that
+        exceeds twice the model's norm, the rule cannot tell honest models from Byzantine ones. This
+        limit was measured with two Byzantine peers among six neighbours.
         """
         self._noise = torch.tensor(noise, dtype=torch.float64)[:, None]
         if not self._job.robust.active:

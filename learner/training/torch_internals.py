@@ -44,8 +44,7 @@ def plain(optimizer: type[Kind]) -> type[Kind]:
 
     torch wraps some methods so that `torch.compile` leaves them alone; the wrappers import the
     whole compiler (torch._dynamo, sympy, …: about 1.8 s of CPU) when they are first called. A
-    learner compiles nothing: here the methods are the same functions without the wrapper. Where
-    torch has no such wrappers, the subclass is the class itself in all but name.
+    learner compiles nothing, so the subclass has the same methods without their wrappers.
     """
     methods = {name: inspect.unwrap(getattr(optimizer, name)) for name in WRAPPED}
     step = torch.no_grad()(inspect.unwrap(optimizer.step))

@@ -15,8 +15,8 @@ Rules kept here:
   resumed;
 - x, gradients and the optimizer's state are on one device; the batches' indices, and the losses
   that `take_progress` returns, are on the CPU;
-- steps that are taken during an exchange (`ahead`) are kept beside x until the next round begins.
-  So evaluations, snapshots and the merge see a round's model without them;
+- evaluations, snapshots and the merge see a round's model without the steps of an overlap
+  (`ahead`);
 - `between_steps` is called between two batches, where `state` can be saved;
 - `state` and `restore` include everything that later steps depend on, so that a resumed run is
   bit-identical to an uninterrupted one.
@@ -70,9 +70,8 @@ class Ahead:
 
     round: int  # the round to which the steps belong
     steps: int  # their number
-    # What the steps did to the parameters, float32 [n, trained]. It is added to the mixed models.
-    # That equals adding the exchange's difference to the trained models, as a script does, so the
-    # mean of all models is kept.
+    # What the steps did to the parameters, float32 [n, trained]. It is added to the mixed models,
+    # so the mean of all models is kept. A script gets the same result by adding mixed − sent.
     change: Tensor
     # BatchNorm's statistics after the steps, float32 [n, …]. They replace the mixed statistics,
     # which are older. Adding a difference could make a variance negative.
@@ -94,7 +93,6 @@ class Ahead:
 class Trainer:
     """Trains the models `x`, float32 [n, d], in place."""
 
-    # The steps change `x` in place, so a `run` that fails may leave it changed.
     fails_unchanged = False
 
     def __init__(
@@ -145,7 +143,7 @@ class Trainer:
         self._correction_buffers: Correction | None = None
         # The steps that were taken during the last exchange, until the next `begin` adds them.
         self._ahead: Ahead | None = None
-        # The arguments of `use_sites`, (records, count). They take effect when a new round begins.
+        # *Sites* are the pair (total records, number of peers). These wait for the next round.
         self._next_sites: tuple[int, int] | None = None
         self._take_sites(None)  # sets `_sites`, `_lr_factor`, `_records` and `_length`
         self.between_steps: Callable[[], None] = lambda: None
@@ -169,8 +167,11 @@ class Trainer:
 
     @property
     def steps_left(self) -> int:
-        """The number of batches left in this round; 0 if it rests. After `begin` it is at least 1,
-        also if the round was resumed from a checkpoint, because a round reports a loss."""
+        """The number of batches left in this round; 0 if it rests.
+
+        A round must report a loss, and a checkpoint has no losses. So a resumed round takes at
+        least one step, even if it had taken all its steps.
+        """
         if self._rests:
             return 0
         if self._round == NO_ROUND:
@@ -208,8 +209,7 @@ class Trainer:
         self._next_sites = records, count
 
     def _take_sites(self, sites: tuple[int, int] | None) -> None:
-        """Set the learning rate factor, the round length and the batch size from (records, count)
-        of all peers."""
+        """Derive the learning rate's factor, the round's length and the batch size from `sites`."""
         training = self._training
         # Until these are known (`sites` is None), a private job assumes its smallest number of
         # peers, and any other job assumes one peer.
@@ -217,9 +217,8 @@ class Trainer:
         count = sites[1] if sites else assumed_count
         self._sites = sites
         self._lr_factor = self._optimizer_settings.factor(count)
-        # Each peer's estimate of the total number of records at all peers. It is the job's `rows`,
-        # which the leader has stated, or else the reported total. Without both, it assumes that all
-        # peers are as large as this one. It is never below the peer's own number.
+        # Each peer's estimate of the total records. `rows` is the total that the leader has stated
+        # in the job. Without any total, assume that all peers are as large as this one.
         self._records = [
             max(1, own, training.rows or (sites[0] if sites else count * own))
             for own in self.samples
@@ -244,7 +243,6 @@ class Trainer:
                 self._take_sites(self._next_sites)
             self._round = round
             self._schedule_step = (round - 1) * self.round_steps
-        # Add the steps that were taken during the last exchange to the mixed models.
         if self._ahead is not None:
             ahead = self._ahead
             self._ahead = None
@@ -262,9 +260,8 @@ class Trainer:
     def ahead(self) -> Iterator[int]:
         """Let the caller take the next round's first steps while the exchange is still running.
 
-        This yields the number of steps that the caller must take in the block: `training.delay`,
-        but at least one step is left for the round itself. After the block, the models are again as
-        they were sent, and the next `begin` adds the steps' change. See `RunsAhead`.
+        Yields their number, which leaves at least one step for the round itself. After the block,
+        the models are again as they were sent, and the next `begin` adds the steps' change.
         """
         steps = min(self._training.delay, self.round_steps - 1)
         trained = self.layout.trained
@@ -276,7 +273,6 @@ class Trainer:
         # The lookahead depends on the running exchange, so it comes after these steps.
         self._correction.delay = steps
         yield steps
-        # Store what the steps have done, and then undo them.
         self.check()
         x = self.x.cpu()
         change = x[:, :trained] - sent[:, :trained]
@@ -300,9 +296,7 @@ class Trainer:
             self.apply(self._corrected(self._gradient()))
 
     def _corrected(self, gradients: Tensor) -> Tensor:
-        """Apply scaffold's correction in place, if it is on, and return `gradients`. In one step of
-        a round, this also adds the lookahead to the weights.
-        """
+        """Apply scaffold's correction, if it is on, to `gradients` and `x` in place."""
         trained = self.layout.trained
         self._correction.apply(gradients[:, :trained], self.x[:, :trained])
         return gradients
@@ -436,8 +430,7 @@ class Trainer:
             "round": torch.tensor([self._round]),
         }
         tensors |= {"x": self.x, **position}
-        # The numbers in `sites` are saved only if something depends on them: the length of a round,
-        # the penalty, or the learning rate.
+        # `sites` is saved only if something depends on it.
         if self._sites and (self._training.passes or self._penalty or self._lr_factor != 1):
             tensors["sites"] = torch.tensor(self._sites)
         if self._ahead is not None:
@@ -515,8 +508,7 @@ class Trainer:
     @contextmanager
     def rehearsing(self) -> Iterator[torch.optim.Optimizer]:
         """Undo the steps of this block, and give back the batches and random numbers that it draws.
-        Yields the copy of the optimizer that takes them. The guard uses this to try out whether a
-        suspicious batch harms the following steps.
+        Yields the copy of the optimizer that takes them. This is for the guard.
         """
         x = self.x.to(CPU, copy=True)
         schedule_step = self._schedule_step
