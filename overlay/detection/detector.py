@@ -50,9 +50,7 @@ from overlay.timing import Profile
 from overlay.wire.entries import AGREEING, MAX_VOTES, Fate, State, Vote
 from overlay.wire.messages import Accusation
 
-# An accusation is stored and forwarded if its author is at most this many ring positions away from
-# its subject.
-REACH = 3
+REACH = 3  # in positions on a ring
 
 
 class Detector:
@@ -75,8 +73,7 @@ class Detector:
         self._is_linked = is_linked
         # The stored accusations: `_against[subject][author]`. See `_counted` for which count.
         self._against: dict[str, dict[str, Accusation]] = {}
-        # By subject: the authors whose accusations are known only from other peers' tables. Such an
-        # accusation may be old, so it never counts as a refused dial.
+        # By subject: the authors whose accusations are known only from other peers' tables.
         self._authors_from_tables: dict[str, set[str]] = {}
         # By subject: when its suspicion timeout began, which is as soon as enough observers had
         # accused it. A subject with too few accusers has no entry.
@@ -85,14 +82,11 @@ class Detector:
         self._last_accused_at: dict[str, float] = {}  # by subject: when it was accused last
         self._to_judge: set[str] = set()  # accused members that the next `run` judges again
         self._last_message_at = now  # when the last message of any neighbour arrived
-        # Suspects whose timeout has ended although this peer has a link to them. They may not know
-        # of the suspicion, so it is sent to them again (`take_unheard`).
+        # Suspects that would be dead, if this peer had no link to them (`take_unheard`).
         self._unrefuted: list[str] = []
         self._next_refutation_at = now  # the earliest time for this peer's next refutation
-        # Lifeguard's estimate of how slow this peer itself is. It lengthens the timeouts.
         self.health = LocalHealth(profile.heartbeat_s, profile.silence_longest_s)
         self.missed = MissedMembers(known.table, known.graph, wait_s=profile.hard_wait_s)
-        # Members that are dead in one table and live in another; a dial decides about them.
         self.disputes = Disputes(known, profile)
         known.listen(self._follow)
 
@@ -103,8 +97,6 @@ class Detector:
         if self._table.has_expired(self._table.me):  # all peers refuse an expired certificate
             return
         entry = self._table.live_entry(peer)
-        # `missed.observed` holds this peer's ring neighbours (`graph.watched`), and the members
-        # further along the rings that it observes in place of missed members.
         if entry is None or peer not in self.missed.observed:
             return
         signature = self._signer.accusation(peer, entry.incarnation, refused)
@@ -124,9 +116,7 @@ class Detector:
             self._to_judge.update(accusation.subject for accusation in own_accusations)
 
     def is_news(self, accusation: Accusation, *, from_table: bool = False) -> bool:
-        """Check whether an accusation is about the member's current incarnation, and is not known
-        yet. `from_table` is true if it comes from another peer's table, and so may be old.
-        """
+        """Check whether an accusation is new, and about the member's current incarnation."""
         entry = self._table.live_entry(accusation.subject)
         if entry is None or accusation.incarnation != entry.incarnation:
             return False
@@ -142,8 +132,11 @@ class Detector:
         return bool(self._against.get(peer))
 
     def is_refusing(self, peer: str) -> bool:
-        """Whether an observer has accused a member of a refused dial. That observer had reached the
-        address before, so refused dials now also count for observers that never reached it."""
+        """Whether an observer has accused a member of a refused dial.
+
+        A refusal means little to a peer that has never reached the member's address. But that
+        observer had reached it, so such peers may now count their refused dials too.
+        """
         return any(map(self._is_refusal, self._against.get(peer, {}).values()))
 
     def hear(self, accusations: Iterable[Accusation], source: str, now: float) -> list[str]:
@@ -225,9 +218,7 @@ class Detector:
     def _keep(
         self, incoming: Iterable[Accusation], now: float, *, from_table: bool
     ) -> list[Accusation]:
-        """Store the accusations that are new, and return them. `from_table` is true if they come
-        from another peer's table.
-        """
+        """Store the accusations that are new and whose authors are near enough, and return them."""
         news = []
         for accusation in incoming:
             subject = accusation.subject
@@ -251,8 +242,6 @@ class Detector:
             return True
         if observer in self._known.graph.nearby(subject, REACH):
             return True
-        # A more distant author is accepted if this peer misses the subject and all members between
-        # the two.
         return subject in self.missed and observer in self.missed.observers(subject)
 
     # Deriving the state of members.
@@ -303,9 +292,7 @@ class Detector:
         return min(self._judge_at.values(), default=math.inf)
 
     def beat(self, now: float) -> None:
-        """Do the periodic work, once in each heartbeat interval: forget accusations that no second
-        observer has confirmed, and update the missed members and the local health.
-        """
+        """Call this once in each heartbeat interval. It forgets old, unconfirmed accusations."""
         memory_s = self._profile.suspicion_longest_s
         for peer in [p for p, at in self._last_accused_at.items() if now - at > memory_s]:
             is_confirmed = peer in self._timeout_began_at
@@ -314,7 +301,6 @@ class Detector:
         self.missed.beat(now)
         self._judge_alone(now)
         self.health.beat()
-        # Having had to refute a suspicion is a sign that this peer itself is slow.
         if self._known.take_doubted():
             self.health.doubted()
 
@@ -379,7 +365,6 @@ class Detector:
         counted = dict(stored) if is_alone else self._counted(subject, observers)
 
         if len(counted) < min_accusers:
-            # Stop the timeout, and make a suspect alive again.
             self._timeout_began_at.pop(subject, None)
             self._judge_at.pop(subject, None)
             if self._table.state(subject) is State.SUSPECT:
@@ -403,8 +388,7 @@ class Detector:
         counted = {author: a for author, a in stored.items() if author in observers}
         has_distant_authors = len(counted) < len(stored)
         if has_distant_authors and len(stored) >= AGREEING and subject in self.missed:
-            # This peer cannot reach the subject either. Also accept an author if this peer misses
-            # all members between that author and the subject.
+            # These include the authors beyond members that this peer misses.
             extended_observers = self.missed.observers(subject)
             return {author: a for author, a in stored.items() if author in extended_observers}
         return counted
@@ -424,10 +408,10 @@ class Detector:
             for author, accusation in self._against[subject].items()
             if author in observers and self._table.is_live(author)
         )
-        # An observer that has failed too cannot report anything, so the majority is taken without
-        # it. It seems to have failed if it has not accused the subject, and is itself accused: by
-        # this peer, or by a member that does not accuse the subject. Otherwise the subject's
-        # accusers could lower the majority by accusing the remaining observers too.
+        # An observer that has failed too cannot report, so the majority is taken without it. It
+        # seems to have failed if it is accused itself, and has not accused the subject. For this,
+        # ignore accusations by the subject's accusers, except this peer's own. Otherwise two
+        # Byzantine observers could accuse all the remaining ones, and so become the majority.
         other_accusers = counted.keys() - {self._table.my_id}
         working_count = sum(
             observer in counted or self._against.get(observer, {}).keys() <= other_accusers
@@ -450,8 +434,7 @@ class Detector:
         began_at = self._timeout_began_at.setdefault(subject, now)
         if self._table.state(subject) is State.ALIVE:
             all_refused = all(map(self._is_refusal, counted.values()))
-            # If all accusations are refused dials, wait a little before declaring a suspicion. A
-            # majority of refusals may still arrive and prove the death at once.
+            # More refusals may still arrive and prove the death at once, so wait a little.
             suspect_at = began_at + (self._profile.hard_wait_s if all_refused else 0.0)
             if now < suspect_at:
                 self._judge_at[subject] = suspect_at
@@ -517,7 +500,6 @@ class Detector:
             self._drop(subject)
 
     def _drop(self, subject: str) -> None:
-        """Forget all accusations against a member, and its timers."""
         for held in (
             self._against,
             self._timeout_began_at,

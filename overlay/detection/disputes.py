@@ -14,10 +14,9 @@ Rules kept here:
 - a death in a neighbour's table is accepted if two members have signed it, and this peer's dial
   fails too;
 - a death in this peer's table ends when a link to the member opens;
-- a peer that was cut off, alone or with a few others, has declared members dead with few
-  signatures, or has declared most members dead. If such a member turns out to be alive, the peer
-  withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
-  would need a dial, or would flood the network with a refutation.
+- a wrong verdict suggests that this peer was cut off, if the verdict had few signatures or most
+  members are dead here. The peer then withdraws all verdicts that a neighbour's table contradicts.
+  Otherwise each of those members would need a dial, or would flood the network with a refutation.
 """
 
 from __future__ import annotations
@@ -46,7 +45,6 @@ class Disputes:
         # For members that are live here and dead elsewhere: their fate, with all votes seen so far.
         self._deaths: dict[str, Fate] = {}
         self._since: dict[str, float] = {}  # by member: when its dispute began
-        # The members to dial.
         self._looks: list[str] = []
         # Until this time, the neighbours' tables overrule this peer's verdicts (see `found`).
         self._overruled_until = -math.inf
@@ -90,8 +88,8 @@ class Disputes:
         """Note that a dial of a member has failed. If its dispute is overdue and two members have
         signed its death, accept that death.
         """
-        # `unchecked` has the absent members that this peer knows only from a neighbour's table. Now
-        # that its own dial has failed, this peer may sign the death too (`Membership.testimony`).
+        # This peer signs no death that it knows only from a neighbour's table (`unchecked`). Now
+        # that its own dial has failed, it may sign this one (`Membership.testimony`).
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
@@ -109,7 +107,6 @@ class Disputes:
         at once. This peer withdraws a fate by itself only if it has too few signatures for that, or
         if the refutation is overdue.
         """
-        # The member's fate in this peer's table, and its death in the neighbours' tables.
         here = self._table.fate(peer)
         elsewhere = self._deaths.get(peer)
         is_overdue = self._is_overdue(peer, now)
@@ -117,12 +114,8 @@ class Disputes:
         # The member is alive here. It only has to refute a death in other tables, if there is one.
         if here is None:
             return elsewhere
-        # The member refutes the fate only if two peers have signed it (AGREEING). This peer's own
-        # vote is not counted here.
         is_refutable = len({vote.observer for vote in here.votes} - {self._table.my_id}) >= AGREEING
-        # The verdict was wrong. If it had few signatures, or if most members are dead here, this
-        # peer was probably cut off, and its other verdicts are wrong too. So it believes the
-        # neighbours' tables for a while (`live_elsewhere`).
+        # This peer was probably cut off, so its other verdicts are wrong too (see the last rule).
         if here.state is State.DEAD and (not is_refutable or self._are_most_dead()):
             self._overruled_until = now + OVERRULED_BEATS * self._profile.heartbeat_s
         if not is_refutable or is_overdue:
@@ -137,12 +130,10 @@ class Disputes:
                     self._end(change.entry.peer_id)
 
     def _end(self, peer: str) -> None:
-        """Forget the dispute about a member."""
         self._deaths.pop(peer, None)
         self._since.pop(peer, None)
 
     def _dial_if_overdue(self, peer: str, now: float) -> None:
-        """Start the dispute's clock, unless it runs already. Ask for a dial if it is overdue."""
         self._since.setdefault(peer, now)
         if self._is_overdue(peer, now):
             self._looks.append(peer)
@@ -151,6 +142,5 @@ class Disputes:
         return now - self._since.get(peer, now) > self._profile.suspicion_longest_s
 
     def _are_most_dead(self) -> bool:
-        """Return whether this peer's table has more dead members than live ones."""
         dead = sum(fate.state is State.DEAD for fate in self._table.fates.values())
         return dead > self._table.live_count

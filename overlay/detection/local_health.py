@@ -34,15 +34,11 @@ LATENESS_GAIN = 1 / 8  # as for TCP's smoothed round-trip time (RFC 6298)
 
 @dataclass(slots=True)
 class LocalHealth:
-    """The local health of this peer.
-
-    - `heartbeat_s`: the interval between two heartbeats;
-    - `score`: 0 means healthy, and WORST means that this process barely runs.
-    """
+    """The signs of this peer's own trouble."""
 
     heartbeat_s: float
-    memory_s: float  # silences within this time count as one event; also the length of the pause
-    score: int = 0
+    memory_s: float  # silences within this time are one series; also the length of the pause
+    score: int = 0  # 0 means healthy, and WORST means that this process barely runs
     hold_until: float = -math.inf  # no neighbour counts as silent before this time
     trip_s: float = 0.0  # how long this process needs to answer a message
     # Whether there was trouble in the current heartbeat interval.
@@ -62,9 +58,7 @@ class LocalHealth:
         return late_s >= HELD_UP_FRACTION * self.heartbeat_s
 
     def woke(self, late_s: float) -> None:
-        """Update the estimate `trip_s` after a timer has run `late_s` late, which was too little
-        for a stall.
-        """
+        """Update `trip_s` after a timer has run `late_s` late. For a stall, call `lagged`."""
         self.trip_s += LATENESS_GAIN * (PASSES * late_s - self.trip_s)
 
     def lagged(self, late_s: float) -> None:
@@ -86,7 +80,7 @@ class LocalHealth:
         silent = len(self._silences) + 1
         # The caller closes the link of a silent neighbour, so `links` lacks the earlier ones.
         neighbours = links + len(self._silences)
-        if silent == 1:
+        if silent == 1:  # a new series begins
             self._has_held = False
         if silent >= 2 and 2 * silent > neighbours and not self._has_held:
             self._has_held = True

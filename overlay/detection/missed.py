@@ -24,14 +24,11 @@ from overlay.wire.messages import Accusation
 
 
 class MissedMembers:
-    """The members that this peer misses, and the further members that it observes because of
-    that.
-    """
+    """The members that this peer misses, and those among them that it has passed."""
 
     def __init__(self, table: Membership, graph: Neighbourhood, *, wait_s: float) -> None:
-        """A missed ring neighbour is passed after `wait_s`. Any other missed member is passed at
-        the next heartbeat. In `graph`, `watched` has this peer's ring neighbours, and `all_wanted`
-        has all its regular neighbours.
+        """A missed ring neighbour (`graph.watched`) is passed after `wait_s`. Any other missed
+        member is passed at the next heartbeat.
         """
         self._table = table
         self._graph = graph
@@ -60,12 +57,10 @@ class MissedMembers:
 
     @property
     def observed(self) -> frozenset[str]:
-        """The members that this peer observes: its ring neighbours, and the members beyond passed
-        neighbours.
-        """
+        """The members that this peer observes: its ring neighbours, and those after passed ones."""
         if not self._passed:
             return self._graph.watched
-        if self._observed is None:
+        if self._observed is None:  # members observe each other, so they are this peer's observers
             self._observed = self.observers(self._table.my_id)
         return self._observed
 
