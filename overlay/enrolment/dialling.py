@@ -73,7 +73,7 @@ async def with_member(
     tcp: Tcp, ticket: Ticket, talk: Callable[[WebSocket, bytes, trio.CancelScope], Awaitable[T]]
 ) -> T:
     """Try all addresses of the ticket, and call `talk` with the first member that can be verified.
-    Returns the result of `talk`. Raises Denied or Unreachable.
+    If that fails, try the next member. Returns the result of `talk`. Raises Denied or Unreachable.
 
     `talk` gets the websocket, the authority's certificate (DER), and the cancel scope that limits
     its time.
@@ -105,7 +105,7 @@ async def with_member(
                     answer = error
                     if error.kind == "away":  # another member may reach the issuer
                         is_issuer_away = True
-                    elif error.kind == "older":  # another member may have been upgraded
+                    elif error.kind == "older":  # too old for a preview; another member may not be
                         denied = error
                     else:
                         raise
@@ -130,9 +130,7 @@ async def _fetch_authority(
     network: str,
     send: trio.MemorySendChannel[tuple[str, bytes | Exception]],
 ) -> None:
-    """Fetch the authority's certificate from `address`, and check that it belongs to the ticket's
-    `network`. Puts the certificate or the error into the channel `send`.
-    """
+    """Put the authority's certificate into `send` if it is that of `network`, or else the error."""
     try:
         with trio.fail_after(LIMIT_S):
             server = await connect(tcp, address, tls.anonymous_context(None))
@@ -192,8 +190,8 @@ def _is_issuer(server: PeerStream) -> bool:
 
 
 async def _ask_to_forward(member: PeerStream, address: str) -> trio.abc.Stream:
-    """Ask a member to forward this connection to an issuer. Return the stream without TLS, on which
-    the issuer then answers.
+    """Ask a member to forward this connection to an issuer. Return the bare stream, on which the
+    caller starts a new TLS session with that issuer.
     """
     async with open_enrolment(member, address) as (socket, _):
         await socket.send(ENROL.encode(Forward()))

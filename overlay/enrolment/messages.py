@@ -72,7 +72,7 @@ class Apply(Packed, frozen=True, tag="apply"):
 class Renew(Packed, frozen=True, tag="renew"):
     """A member asks for a new certificate.
 
-    - `chain`: the member's current chain;
+    - `chain`: its current chain;
     - `request`: a certificate signing request (DER);
     - `revocation`: if the request is for a new key, the revocation of the old id; else None.
     """
@@ -97,7 +97,7 @@ class Granted(Packed, frozen=True, tag="granted"):
 
 
 class Refused(Packed, frozen=True, tag="refused"):
-    """The error `Denied` as a message, with the same `kind`."""
+    """The error `Denied` as a message."""
 
     kind: Text
     reason: Text
@@ -124,12 +124,10 @@ class Accepted(Packed, frozen=True, tag="accepted"):
 
 
 class Shown(Packed, frozen=True, tag="shown"):
-    """Announces a job, which follows in `JobChunk` messages. `size_bytes` is the job's total size,
-    and `others` has the names of the network's other jobs.
-    """
+    """Announces a job, which follows in `JobChunk` messages."""
 
     size_bytes: int
-    others: tuple[Name, ...]
+    others: tuple[Name, ...]  # the network's other jobs
 
     def __post_init__(self) -> None:
         if not 0 < self.size_bytes <= MAX_PREVIEW_BYTES or len(self.others) > MAX_OTHERS:

@@ -116,6 +116,7 @@ async def pass_question_on(network: Dialling, address: str, asked: Ask, accept: 
 
 
 async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
+    """Send `asked`, wait for `Accepted`, and then extend the time `limit` for the transfer."""
     await socket.send(ENROL.encode(asked))
     try:
         await _next(socket, Accepted)
@@ -125,9 +126,7 @@ async def _ask(socket: WebSocket, asked: Ask, limit: trio.CancelScope) -> None:
 
 
 async def receive_preview(socket: WebSocket) -> Preview:
-    """Receive the job, which follows the message `Accepted`. Raises Denied, ConnectionLost or
-    WireError.
-    """
+    """Receive the job, after `Accepted`. Raises Denied, ConnectionLost or WireError."""
     shown = await _next(socket, Shown)
     job = bytearray()
     while len(job) < shown.size_bytes:

@@ -5,8 +5,8 @@ The protocol uses a websocket with its own request path. The new peer verifies t
 new peer's certificate.
 
 Rules kept here:
-- the new peer sends the secret only to a verified member of the ticket's network, and never to a
-  relay;
+- a member that cannot grant a request passes it on to the issuers, but only if the client has no
+  certificate. A client with one is itself a member that passes the request on;
 - a peer without a certificate can apply for one, ask to see the job (`preview`), or ask for a
   connection to an issuer (`overlay.links.forwarding`). A member can renew its certificate, for the
   same key or for a new key;
@@ -124,8 +124,6 @@ async def serve_enrolment(
                 await forward(socket, handshake_done)
                 return
             if isinstance(message, Ask):
-                # A client with a certificate is a member that passes the request on. Do not pass it
-                # further.
                 show = partial(registrar.show_job, message, passes_on=not client.certificate)
                 await serve_preview(socket, show, handshake_done)
             else:
@@ -147,9 +145,7 @@ async def _grant(message: object, registrar: Registrar, client: PeerStream) -> C
                 try:
                     return await registrar.admit(message.secret, read_request(message.request))
                 except Denied as error:
-                    # An issuer may grant what this member does not know ("unknown") or may not
-                    # issue ("role"). But a client with a certificate is a member that passes the
-                    # request on. Do not pass it further.
+                    # An issuer may know the ticket, or may have the role that this member lacks.
                     if client.certificate or error.kind not in ("unknown", "role"):
                         raise
                 return await registrar.ask_issuers(message)
@@ -197,9 +193,9 @@ async def renew(
     authority: bytes,
     revocation: Revocation | None = None,
 ) -> Chain:
-    """Request a new certificate for `key` from the issuer at `address`. `chain` is the member's
-    current certificate. If `key` is new, `revocation` revokes the old id. Raises Denied or
-    Unreachable."""
+    """Request a new certificate for `key` from the issuer at `address` (see `Renew`). Raises Denied
+    or Unreachable.
+    """
     try:
         with trio.fail_after(LIMIT_S):
             connected = await connect_to_issuer(network, address)

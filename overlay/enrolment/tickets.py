@@ -74,12 +74,13 @@ def is_ticket(text: str) -> bool:
 
 def write_ticket(ticket: Ticket) -> str:
     """The ticket as text without spaces."""
+    # The earlier protocol version has no field `names_relay`, so old releases can read the ticket.
     version = RELAYS_SINCE if ticket.names_relay else RELAYS_SINCE - 1
     return to_text(PREFIX, _CODEC.encode(ticket, version))
 
 
 def to_text(prefix: str, data: bytes) -> str:
-    """Write an encoded message as one word with a checksum."""
+    """Write bytes in a ticket's format, with any `prefix`."""
     return prefix + base64.urlsafe_b64encode(data + _check(data)).decode().rstrip("=")
 
 
@@ -106,9 +107,6 @@ def from_text(prefix: str, text: str, codec: Codec) -> Any:
 
 
 def _joined(text: str) -> str:
-    """Remove line breaks, spaces, and what mail programs add to the beginnings and ends of
-    lines.
-    """
     return _BETWEEN.sub("", _QUOTED.sub("", text))
 
 
