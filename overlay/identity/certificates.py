@@ -1,7 +1,7 @@
 """Issues and verifies the certificates (X.509, RFC 5280) that make a peer a member of a network.
 
-The network's id is the hash of its authority's key, which the founder holds. The founder certifies
-ordinary members and issuers. An issuer certifies only ordinary members.
+The network's id is the hash of its authority's key, which the founder holds. That key certifies
+issuers and ordinary members. An issuer certifies only ordinary members.
 
 A certificate's path length enforces that. It is 1 for the authority, 0 for the founder and the
 issuers, and None for an ordinary member, whose certificate is no CA certificate.
@@ -104,7 +104,6 @@ def certify(
     `issuer` is the chain of the issuing member; it is empty if `issuer_key` is the authority's key.
     Raises ValueError if the issuing member may not grant this role.
     """
-    # Only the authority's key may grant a role that can issue certificates.
     if role != "member" and issuer:
         raise ValueError("only the network's founder appoints issuers")
     issuer_certificate = _load(issuer[0] if issuer else authority)
@@ -150,9 +149,7 @@ def site_of(chain: Chain) -> str:
 
 
 def is_relay(chain: Chain) -> bool:
-    """Check whether a chain that was verified before belongs to a relay. As in `site_of`, a search
-    for the OID avoids parsing most chains.
-    """
+    """Check whether a verified chain belongs to a relay, with the same shortcut as `site_of`."""
     return bool(chain) and TITLE in chain[0] and read_chain(chain).is_relay
 
 
@@ -224,18 +221,15 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
             below.verify_directly_issued_by(above)
         except Exception:  # a wrong signature, or one of a kind that the parser does not know
             raise BadCertificate("foreign", "certified by another network's authority") from None
-    # The issuer's certificate, if there is one, must be a CA certificate.
     if any(_path_length(above) is None for above in parsed[1:]):
         raise BadCertificate("foreign", "certified by a member that may not certify anybody")
     certified = _read(parsed)
-    # An issuer can certify only ordinary members. Higher roles come straight from the authority.
     if certified.role != "member" and len(parsed) > 1:
         raise BadCertificate("foreign", "an issuer appointed by an issuer")
     return certified
 
 
 def _read(parsed: tuple[x509.Certificate, ...]) -> Certified:
-    """Call `_contents_of`, and turn any error of the parser into BadCertificate."""
     try:
         return _contents_of(parsed)
     except BadCertificate:
@@ -291,7 +285,6 @@ def _path_length(certificate: x509.Certificate) -> int | None:
 
 
 def _parsed_chain(chain: Chain) -> tuple[x509.Certificate, ...]:
-    """Parse each certificate of an untrusted chain. Raises BadCertificate."""
     if not 1 <= len(chain) <= MAX_CHAIN:
         raise BadCertificate("malformed", "a chain has one or two certificates")
     return tuple(_parsed(der) for der in chain)
@@ -317,9 +310,6 @@ def _load(der: bytes) -> x509.Certificate:
 
 
 def _name(identity: str, role: str, site: str = "", *, is_relay: bool = False) -> x509.Name:
-    """Build a certificate's subject, as the module's docstring describes it. `identity` is the id
-    of the certified key.
-    """
     attributes = [
         x509.NameAttribute(NameOID.COMMON_NAME, identity),
         x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role),

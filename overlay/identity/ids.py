@@ -24,7 +24,7 @@ _GROUP = 6
 
 
 def new_id() -> str:
-    """A fresh id: 256 random bits."""
+    """Return an id of 256 random bits, which belongs to no key."""
     return _base32(secrets.token_bytes(32))
 
 

@@ -55,9 +55,7 @@ def key_id(key: Ed25519PrivateKey | Ed25519PublicKey) -> str:
 
 
 def sign(key: Ed25519PrivateKey, purpose: str, network: str, words: Sequence[object]) -> bytes:
-    """Sign the fields `words` for one purpose in one network, and return the 64 bytes. The fields
-    may be any values that msgpack can encode.
-    """
+    """Return the signature, 64 bytes. `words` may be any values that msgpack can encode."""
     return key.sign(_signed_bytes(purpose, network, words))
 
 

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hpke import AEAD, KDF, KEM, Suite
 
 SUITE = Suite(KEM.X25519, KDF.HKDF_SHA256, AEAD.CHACHA20_POLY1305)
 PRIME = 2**255 - 19
-HALF = 32  # the scalar is the first 32 bytes of the SHA-512 of an Ed25519 secret
+HALF = 32  # the bytes of an X25519 key, which is half of a SHA-512
 
 
 class NotForThisKey(ValueError):
@@ -24,8 +24,9 @@ class NotForThisKey(ValueError):
 
 
 def seal_for(public_key: bytes, secret: bytes, *, purpose: str) -> bytes:
-    """Encrypt `secret` for the holder of an Ed25519 key, for one `purpose`."""
-    y = int.from_bytes(public_key, "little") & (2**255 - 1)  # without the sign of x
+    """Encrypt `secret` for the holder of an Ed25519 key. `unseal` needs the same `purpose`."""
+    # An Ed25519 public key is a point's coordinate y, with the sign of x in its highest bit.
+    y = int.from_bytes(public_key, "little") & (2**255 - 1)
     # Map the Edwards coordinate y to the Montgomery coordinate u = (1 + y) / (1 − y).
     u = (1 + y) * pow(1 - y, -1, PRIME) % PRIME
     receiver = X25519PublicKey.from_public_bytes(u.to_bytes(HALF, "little"))
