@@ -66,7 +66,6 @@ def split_address(address: str) -> tuple[str, int]:
     except ValueError:  # the port is no number, or is out of range
         port = None
     is_known_scheme = parts.scheme in ("ws", "wss")
-    # An address needs a host and a port, and must not have a path.
     if not is_known_scheme or not parts.hostname or port is None or parts.path not in ("", "/"):
         raise ValueError(
             f"{_quoted(address)} is neither a ticket (gossipctl invite) nor an address; write wss://host:port"
@@ -98,9 +97,7 @@ def _quoted(text: str) -> str:
 
 
 def relayed_address(relay: str, target: str) -> str:
-    """Return the address of the member `target` through the member `relay`; both are ids. The
-    target itself announces this address without its own id.
-    """
+    """Return the address of the member `target` through the member `relay`; both are ids."""
     return f"{RELAYED}{relay}/{target}"
 
 
@@ -147,14 +144,11 @@ def announced_addresses(listens: str, towards: Iterable[str] = ()) -> tuple[str,
         return (listens,)
     scheme = listens.partition("://")[0]
     ip_version = {"0.0.0.0": 4, "::": 6}.get(host)  # None for "*", which allows both
-    # Collect this machine's IP addresses, the best first. `_source` gives '' without a route.
     sources = [*filter(None, map(_source, (*towards, *ANYWHERE))), *_interface_addresses()]
     parsed = map(ipaddress.ip_address, sources)
-    # Keep those that another machine can dial, and on which the listener accepts connections.
     fitting = [a for a in parsed if not a.is_loopback and ip_version in (None, a.version)]
     # A machine without any network can still be reached by its own processes.
     hosts = [f"[{a}]" if a.version == 6 else str(a) for a in fitting] or ["127.0.0.1"]
-    # `dict.fromkeys` removes duplicates, and keeps the order.
     return tuple(f"{scheme}://{host}:{port}" for host in dict.fromkeys(hosts))[:MAX_ADDRESSES]
 
 
@@ -196,7 +190,6 @@ def _source(host: str) -> str:
 def _interface_addresses() -> list[str]:
     """Return one IPv4 and one IPv6 address of each interface, except link-local addresses and the
     interfaces of containers."""
-    # The first address for each pair (interface name, IP version).
     by_interface: dict[tuple[str, int], str] = {}
     for adapter in ifaddr.get_adapters():
         if adapter.nice_name.startswith(CONTAINERS):

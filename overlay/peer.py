@@ -34,7 +34,7 @@ log = logging.getLogger("gossipd.overlay")
 # While this many events are unread, further events are dropped with a warning.
 MAX_EVENTS = 1024
 MAX_NOTE_BYTES = MAX_CONTROL_BYTES - 1024  # leaves room for the message around it
-MAX_KEY_BYTES = 1024  # as `codec.Text`
+MAX_KEY_BYTES = 1024  # the limit of a text in the overlay's messages (`overlay.wire.codec.Text`)
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,8 +114,8 @@ class Peer:
                 raise FetchFailed(f"its {offer.size_bytes} bytes are more than max_bytes")
 
         _check_key(key)
-        # A second request with the same scope and key would cancel the first, so each request gets
-        # its own scope.
+        # The overlay identifies a request by its scope and key, and a second request with the same
+        # pair cancels the first. So each request gets its own scope.
         scope = new_id()
         try:
             _, data = await self._overlay.fetch(neighbour, scope, key, 0, check=check_size)

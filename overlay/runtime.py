@@ -63,10 +63,8 @@ __all__ = ["Host", "JoinFailed", "Overlay", "open_overlay"]
 
 log = logging.getLogger("gossipd.overlay")
 
-# How long a fetch waits for the data link.
-DATA_LINK_S = 30.0
-# How long an interrupted transfer waits for a new link.
-RELINK_S = 10.0
+DATA_LINK_S = 30.0  # how long a fetch waits for the data link
+RELINK_S = 10.0  # how long an interrupted transfer waits for a new link
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,7 +135,7 @@ class Overlay:
 
     @property
     def members(self) -> Participants:
-        """The members, without those that only relay."""
+        """The members that the host sees."""
         return self._participants
 
     @property
@@ -180,9 +178,7 @@ class Overlay:
 
     @property
     def is_hidden(self) -> bool | None:
-        """Whether at least half of this peer's observers cannot dial it; None until one
-        has tried.
-        """
+        """Whether at least half of this peer's observers cannot dial it; None until one tries."""
         return self._machine.reach.is_hidden
 
     def duplicate(self) -> MemberEntry | None:
@@ -200,7 +196,7 @@ class Overlay:
         return self._live.meter.total()
 
     def passed_on(self) -> PassedOn:
-        """What this peer passes on between members that cannot dial each other."""
+        """Measure what this peer relays."""
         return PassedOn(self._live.relay.connections, self._live.relay.passed_bytes)
 
     @property
@@ -215,9 +211,7 @@ class Overlay:
     # Actions.
 
     def limit_relaying(self, connections: int) -> None:
-        """Set how many connections between other members this peer relays at a time; 0 stops
-        relaying.
-        """
+        """Set how many connections this peer relays at a time; 0 stops relaying."""
         self._resources.relayed = connections
         self._machine.reach.passes_on = connections > 0
         # Close the links of the members that are reached through this peer (its `clients`), so that
@@ -287,7 +281,6 @@ class Overlay:
             while True:
                 link = self.links.get(peer)
                 if link is not None and not link.ended.is_set():
-                    # The control link is up. Ask for a data link if there is none.
                     if link.data is None:
                         link.data_wanted.set()
                         await link.data_ready.wait()
@@ -319,7 +312,7 @@ class Overlay:
                 await link.ended.wait()
 
     def remember(self, members: Iterable[Member]) -> None:
-        """Add members from before a restart whose certificates are valid again."""
+        """Add stored members whose certificates seemed invalid while the clock was wrong."""
         self._machine.remember(members, trio.current_time())
         self.step(Wake())
 
@@ -349,8 +342,9 @@ class Overlay:
         self._perform(self._machine.limit_job(job, members, trio.current_time()))
 
     def average_exactly(self, but: frozenset[str] | None, job: str = "") -> None:
-        """Keep the links of a second graph, which computes the exact average of a job's training
-        peers (`graph.exact`). `but` has the peers to leave out. None removes that graph.
+        """Also keep the links on which a job's peers compute their exact average (`graph.exact`).
+
+        `but` has the peers to leave out. If it is None, these links are no longer kept.
         """
         self._perform(self._machine.average_exactly(but, trio.current_time(), job))
 
@@ -420,7 +414,6 @@ class Overlay:
                 await network.listen(listen, self._acceptor.accept, task_status)
 
     async def _run_timers(self) -> None:
-        """Send `Wake` to the machine at its `wake_at()`."""
         # Every event may change `wake_at()`, so each event restarts the wait.
         while True:
             self._stepped = trio.Event()
@@ -454,7 +447,6 @@ async def open_overlay(
     - `me`: this peer's own entry for the member table;
     - `network_id`: the id of its network; '' if it has yet to join one;
     - `advertise`: the addresses to announce; by default, the address at which it listens;
-    - `profile`: the time constants;
     - `remembered`, `former`, `revoked`: the members, the former members and the revocations
       that were stored before a restart;
     - `signer`: signs and verifies statements; by default, nothing is signed;

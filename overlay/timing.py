@@ -71,11 +71,10 @@ class Profile:
 
     @property
     def hard_wait_s(self) -> float:
-        """10 trips: after an observer has reported that a member refuses connections, peers wait
-        this long for the same report from a majority of the observers. Observers dial again within
-        one trip of each other, and their accusations arrive a few floods later, even if half of the
-        network dies at once. Without a majority after this time, the member becomes suspect, as it
-        does after silence.
+        """10 trips: if some observers report that a member refuses connections, peers wait this
+        long for a majority of such reports, which proves the death. Without one, the member becomes
+        suspect. All observers dial within one trip of each other. The rest of the time lets their
+        accusations spread, even if half of the network dies at once.
         """
         return 10 * self.trip_s
 
@@ -104,9 +103,10 @@ class Profile:
 
     @property
     def quick_dial_s(self) -> float:
-        """3 trips: the timeout of the first dial after a lost link; the next dial follows after
-        half a trip. A dying process still accepts connections for some milliseconds after its links
-        were reset, but never answers; the next dial is refused."""
+        """3 trips: the timeout of the first dial after a lost link. It is short, because a dying
+        process still accepts connections for some milliseconds, and never answers them. The second
+        dial, half a trip later, is refused, which shows the death.
+        """
         return 3 * self.trip_s
 
     @property
@@ -150,8 +150,8 @@ class Profile:
 
     @property
     def settled_s(self) -> float:
-        """5 trips: replaces `drain_s` when all links that the peer needs are up. A peer through
-        which others join then has room for more new peers sooner.
+        """5 trips: replaces `drain_s` once all needed links are up. So a new peer soon closes the
+        link through which it has joined, which makes room for the next one.
         """
         return 5 * self.trip_s
 
