@@ -134,8 +134,8 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     skipped_names |= set(filter(_is_optional, here.keys() ^ there.keys()))
     findings = []
     for name in dict.fromkeys([*there, *here]):
-        own_shape = _shape(here, name)
-        other_shape = _shape(there, name)
+        own_shape = _as_text(here, name)
+        other_shape = _as_text(there, name)
         if own_shape != other_shape and name not in skipped_names:
             own_shape, other_shape = _different_part(own_shape, other_shape)
             findings.append(f"{name[:MAX_NAME]} is {own_shape} here and {other_shape} {where}")
@@ -147,7 +147,7 @@ def differences(here: Tensors, there: Tensors, where: str) -> str:
     return "; ".join(findings[:MAX_LISTED]) + more or "the tensors have another order or type"
 
 
-def _shape(tensors: Tensors, name: str) -> str:
+def _as_text(tensors: Tensors, name: str) -> str:
     """Return a tensor's shape, or a fact's strings, as text."""
     if name not in tensors:
         return "missing"
