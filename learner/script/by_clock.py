@@ -60,12 +60,12 @@ class TurnClock:
         self.scale = 1.0  # the total factor of that scaling: `rate_share` times the stretch
         self._momentum = 0.0  # the optimizer's momentum coefficient, if it restarts in each round
         self._turns = pace.ScriptTurns()
-        self._whole_turn_steps: deque[int] = deque(maxlen=pace.RECENT)
+        self._full_length_steps: deque[int] = deque(maxlen=pace.RECENT)
 
     @property
     def usual_steps(self) -> int:
         """The median number of steps of recent full-length turns; 0 before the first such turn."""
-        return median_high(self._whole_turn_steps) if self._whole_turn_steps else 0
+        return median_high(self._full_length_steps) if self._full_length_steps else 0
 
     @property
     def rate_share(self) -> float:
@@ -91,7 +91,7 @@ class TurnClock:
         if done["ends"] or not is_full_length:
             self.scale = min(self.scale, self._usual_scale())
         else:
-            self._whole_turn_steps.append(steps)
+            self._full_length_steps.append(steps)
         stretch = self.scale / done["share"]  # "share" is the `rate_share` that the script has used
         # The turn began with a momentum m, which decays by β in each step. So k steps move the
         # weights by lr · m · carried(k), which is not proportional to k. All peers must end with
@@ -104,6 +104,6 @@ class TurnClock:
 
     def _usual_scale(self) -> float:
         """Return the factor that a full-length turn would get; 1 if that is not known yet."""
-        if not (self._whole_turn_steps and self.effective):
+        if not (self._full_length_steps and self.effective):
             return 1.0
         return pace.scale(self.usual_steps, self.effective, self._momentum)

@@ -88,11 +88,11 @@ class TurnGuard:
         if done.get("finding") in FINDINGS:
             self._finding = FINDINGS[done["finding"]]
         elif done.get("discarded") and done["steps"]:
-            self._hold_back(
+            self._note_held_back(
                 f"made the model worse. Its steps up to number {done['discarded']} were discarded"
             )
         elif done.get("discarded"):
-            self._hold_back("made the model worse. It was held back")
+            self._note_held_back("made the model worse. It was held back")
 
     def holds_back(self, done: Message, norm: float) -> bool:
         """Return whether a turn must be discarded. `norm` is the norm of the parameters before the
@@ -107,7 +107,7 @@ class TurnGuard:
             total += sizes.get("moments", 0.0) + sizes.get("statistics", 0.0)
         if not done["finite"] or not math.isfinite(total):
             self._successive_not_finite += 1
-            self._hold_back("was not finite. It was held back")
+            self._note_held_back("was not finite. It was held back")
             return True
         self._successive_not_finite = 0
 
@@ -115,13 +115,13 @@ class TurnGuard:
         is_worse = is_unjudged and self._has_extreme_loss(done)
         self._last_loss = done.get("loss")
         if is_worse and turn.change > GROSS_CHANGE * norm:
-            self._hold_back("was large, and had an extreme loss. It was held back")
+            self._note_held_back("was large, and had an extreme loss. It was held back")
             return True
 
         ratio = self._size_ratio(turn, norm)
         if self._is_private and ratio > self._max_private_ratio:
             self._successive_outliers += 1
-            self._hold_back(f"was {ratio:,.0f} times as large as expected. It was held back")
+            self._note_held_back(f"was {ratio:,.0f} times as large as expected. It was held back")
             return True
 
         if ratio > MAX_RATIO and not done.get("judged"):
@@ -200,7 +200,7 @@ class TurnGuard:
             # A script whose gossipd is too old does not send the key "judged" at all.
             self._advice = CHECK_DATA, REPORT_LOSS if "judged" in done else UPGRADE
 
-    def _hold_back(self, finding: str) -> None:
+    def _note_held_back(self, finding: str) -> None:
         """Count a discarded turn, and keep the reason for the owner's next warning."""
         self._held_back_turns += 1
         self._finding = f"{finding}, {GOES_ON}"

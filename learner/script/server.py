@@ -200,13 +200,13 @@ class ScriptServer:
         try:
             while self._channel is not None and (message := self._channel.receive(0.0)) is not None:
                 if message["kind"] == "folder" and self._channel.segments:
-                    self._take_file(self._channel.segments.pop(0))
+                    self._pass_on_archive(self._channel.segments.pop(0))
                 self._inbox[message["kind"]] = message
                 self.steps = message.get("steps", self.steps)
         except ChannelClosed:
             self.drop()
 
-    def _take_file(self, descriptor: int) -> None:
+    def _pass_on_archive(self, descriptor: int) -> None:
         try:
             if stat.S_ISREG(os.fstat(descriptor).st_mode):
                 self._keep_archive(descriptor)

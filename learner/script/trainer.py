@@ -325,7 +325,7 @@ class ScriptTrainer:
             self._check_turn(done, steps)
             if self.guard is not None:
                 self.guard.note_finding(done)
-            if done["steps"] and not self._take_turn(done):
+            if done["steps"] and not self._accept_turn(done):
                 self.is_held_back = True
                 done |= {"steps": 0, "loss": None, "figures": {}}
             elif not done["steps"] and not done.get("ends"):  # the script's guard has discarded all
@@ -434,13 +434,13 @@ class ScriptTrainer:
         self._progress = self._progress.followed_by(progress) if self._requested_steps else progress
         self._finished_steps += done["steps"]
 
-    def _take_turn(self, done: Message) -> bool:
+    def _accept_turn(self, done: Message) -> bool:
         """Accept the script's weights. Return False if the guard holds them back."""
         if self.guard is None:
             self._take_weights(done)
             return True
         if not done.get("sizes"):
-            return self._take_unmeasured_turn(done, self.guard)
+            return self._accept_unmeasured_turn(done, self.guard)
         if not self.guard.holds_back(done, self._norm):
             self._take_weights(done)
             return True
@@ -453,7 +453,7 @@ class ScriptTrainer:
         self._server.receive("undone")  # the mixing must not change `x` while the script reads it
         return False
 
-    def _take_unmeasured_turn(self, done: Message, guard: TurnGuard) -> bool:
+    def _accept_unmeasured_turn(self, done: Message, guard: TurnGuard) -> bool:
         """Accept or discard the turn of a script whose gossipd is too old to report the size of its
         change. The learner measures the change itself, which needs a copy of the model.
         """
@@ -528,21 +528,21 @@ class ScriptTrainer:
     @property
     def lr(self) -> float:
         """Not available for a script. Raises LearnerError (job)."""
-        self._needs_gradients()
+        self._refuse_gradients()
 
     def gradients(self, batches: int = 0) -> Tensor:
         """Not available for a script. Raises LearnerError (job)."""
-        self._needs_gradients()
+        self._refuse_gradients()
 
     def mean_gradients(self, batches: int) -> Tensor:
         """Not available for a script. Raises LearnerError (job)."""
-        self._needs_gradients()
+        self._refuse_gradients()
 
     def apply(self, gradients: Tensor, steps: int = 1) -> None:
         """Not available for a script. Raises LearnerError (job)."""
-        self._needs_gradients()
+        self._refuse_gradients()
 
-    def _needs_gradients(self) -> NoReturn:
+    def _refuse_gradients(self) -> NoReturn:
         name = self._job.algorithm.name
         raise LearnerError(
             "job",
