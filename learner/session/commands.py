@@ -302,20 +302,20 @@ class Session:
     def encode(self, command: messages.Encode, payload: Received) -> Answer:
         """Encode the round's message as the command asks, in a job that can have a plan."""
         self._pauses.begin_work()
-        form, message = self._planned.encode(command)
+        form, message = self._planned_exchange.encode(command)
         return messages.Encoded(form, self._pauses.worked_s), message
 
     def give_joint_state(self, command: messages.GiveJointState, payload: Received) -> Answer:
-        return messages.JointStateMoved(), self._planned.joint.give_state(command.digest)
+        return messages.JointStateMoved(), self._planned_exchange.joint.give_state(command.digest)
 
     def take_joint_state(self, command: messages.TakeJointState, payload: Received) -> Answer:
-        self._planned.joint.take_state(
+        self._planned_exchange.joint.take_state(
             command, payload[0] if isinstance(payload, tuple) else payload
         )
         return messages.JointStateMoved(), NO_PAYLOAD
 
     @property
-    def _planned(self) -> GossipExchange:
+    def _planned_exchange(self) -> GossipExchange:
         if self._gossip is None:
             raise LearnerError("job", "this command needs a job that can have a plan")
         return self._gossip
@@ -497,9 +497,9 @@ class Session:
 
     def hash_model(self, command: messages.HashModel, payload: Received) -> Answer:
         """Hash the whole model, and separately the part that the peers share."""
-        whole = checkpoint.sha256(self._trainer.module())
+        sha256 = checkpoint.sha256(self._trainer.module())
         ranges = tuple((part.start, part.stop) for part in self._merging.shared_ranges)
-        return messages.ModelHashed(whole, self._merging.shared_sha256(), ranges), NO_PAYLOAD
+        return messages.ModelHashed(sha256, self._merging.shared_sha256(), ranges), NO_PAYLOAD
 
     def import_model(self, command: messages.Import, payload: Received) -> Answer:
         return self._files.import_model(command.path), NO_PAYLOAD
