@@ -245,7 +245,7 @@ def _dead_fraction(model: nn.Module, x: Inputs) -> float:
     """
     fractions = [0.0]
 
-    def look(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
+    def note_dead_fraction(layer: nn.Module, layer_inputs: object, outputs: Tensor) -> None:
         # Make one row for each unit. The units are the channels of pictures [n, c, h, w], and
         # otherwise the last dimension.
         units = outputs.movedim(1 if outputs.ndim == 4 else -1, 0).flatten(1)
@@ -258,7 +258,7 @@ def _dead_fraction(model: nn.Module, x: Inputs) -> float:
     with ExitStack() as hooks, _evaluation_mode(model), torch.no_grad():
         for layer in model.modules():
             if isinstance(layer, nn.ReLU):
-                hooks.enter_context(layer.register_forward_hook(look))
+                hooks.enter_context(layer.register_forward_hook(note_dead_fraction))
         model(inputs.to(next(model.parameters()).device))
     return max(fractions)
 

@@ -52,7 +52,7 @@ def is_sequence(model: nn.Module) -> bool:
         # No layer may be used twice, because only one input is noted for each layer.
         and len(layers) == len(list(model.named_modules(remove_duplicate=False)))
         and all(type(layer) in BY_RECORD and not has_hooks(layer) for layer in layers)
-        and all(map(_is_plain, _trained_layers(model).values()))
+        and all(map(_has_columns, _trained_layers(model).values()))
     )
 
 
@@ -65,7 +65,7 @@ def _trained_layers(model: nn.Module) -> dict[str, nn.Module]:
     }
 
 
-def _is_plain(layer: nn.Module) -> bool:
+def _has_columns(layer: nn.Module) -> bool:
     """Whether `_columns` can express this layer's gradient, and all its weights are trained."""
     if not all(weight.requires_grad for weight in layer.parameters()):
         return False  # a frozen weight gets no noise, so it must not get a gradient either
@@ -223,7 +223,7 @@ def of_linear_layers(
     and no gradient of a single record is made (Goodfellow, "Efficient per-example gradient
     computations", 2015).
     """
-    slopes = torch.autograd.grad(loss, [z for _, z in layers.values()])
+    slopes = torch.autograd.grad(loss, [output for _, output in layers.values()])
     parts = layout.stacked(sums)
     # The squared norm of each record's gradient, [n, b]. A bias is like a weight for an input that
     # is always 1, so it adds 1 to ‖a‖².

@@ -83,10 +83,10 @@ class PrivateGradients:
         sums, losses = self._compute.clipped_sums(x, batches, clip)
         # Divide by the expected batch size: the actual size would reveal how many records it had.
         share = 1 / self._job.training.batch_size
-        trained = sums[:, self._noised]
-        add_noise(trained, self._random.normal, clip * share * self._noise, share=share)
-        if isinstance(self._noised, Tensor):  # then `trained` is a copy
-            sums[:, self._noised] = trained
+        noised = sums[:, self._noised]
+        add_noise(noised, self._random.normal, clip * share * self._noise, share=share)
+        if isinstance(self._noised, Tensor):  # then `noised` is a copy
+            sums[:, self._noised] = noised
         return sums, losses
 
     def clipped_sums(
