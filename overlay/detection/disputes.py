@@ -43,9 +43,9 @@ class Disputes:
         self._table = known.table
         self._profile = profile
         # For members that are live here and dead elsewhere: their fate, with all votes seen so far.
-        self._deaths: dict[str, Fate] = {}
+        self._deaths_elsewhere: dict[str, Fate] = {}
         self._since: dict[str, float] = {}  # by member: when its dispute began
-        self._looks: list[str] = []
+        self._to_dial: list[str] = []
         # Until this time, the neighbours' tables overrule this peer's verdicts (see `found`).
         self._overruled_until = -math.inf
 
@@ -57,9 +57,9 @@ class Disputes:
         if entry is None or fate.incarnation < entry.incarnation:
             return
         # Collect the votes from all neighbours' tables, one for each observer.
-        earlier = self._deaths[peer].votes if peer in self._deaths else ()
+        earlier = self._deaths_elsewhere[peer].votes if peer in self._deaths_elsewhere else ()
         votes = {vote.observer: vote for vote in (*earlier, *fate.votes)}
-        self._deaths[peer] = Fate(
+        self._deaths_elsewhere[peer] = Fate(
             peer, fate.incarnation, State.DEAD, tuple(votes.values())[:MAX_VOTES]
         )
         # A death with fewer than two signatures is never accepted, so it needs no dial.
@@ -80,8 +80,8 @@ class Disputes:
 
     def take_looks(self) -> list[str]:
         """The members that this peer shall dial now."""
-        looks = self._looks
-        self._looks = []
+        looks = self._to_dial
+        self._to_dial = []
         return looks
 
     def not_found(self, peer: str, now: float) -> None:
@@ -94,7 +94,7 @@ class Disputes:
         if not self._is_overdue(peer, now):
             return
         del self._since[peer]
-        fate = self._deaths.get(peer)
+        fate = self._deaths_elsewhere.get(peer)
         if fate is not None and len(fate.votes) >= AGREEING:
             # Enter the death into this peer's table, without spreading it to others.
             self._known.judge([fate], "", now, tell=False)
@@ -108,7 +108,7 @@ class Disputes:
         if the refutation is overdue.
         """
         here = self._table.fate(peer)
-        elsewhere = self._deaths.get(peer)
+        elsewhere = self._deaths_elsewhere.get(peer)
         is_overdue = self._is_overdue(peer, now)
         self._end(peer)
         # The member is alive here. It only has to refute a death in other tables, if there is one.
@@ -124,19 +124,19 @@ class Disputes:
 
     def follow(self, changes: Iterable[Change]) -> None:
         """The table has changed: a death, a return or a new incarnation ends a dispute."""
-        if self._deaths or self._since:
+        if self._deaths_elsewhere or self._since:
             for change in changes:
                 if change.state is not State.SUSPECT:
                     self._end(change.entry.peer_id)
 
     def _end(self, peer: str) -> None:
-        self._deaths.pop(peer, None)
+        self._deaths_elsewhere.pop(peer, None)
         self._since.pop(peer, None)
 
     def _dial_if_overdue(self, peer: str, now: float) -> None:
         self._since.setdefault(peer, now)
         if self._is_overdue(peer, now):
-            self._looks.append(peer)
+            self._to_dial.append(peer)
 
     def _is_overdue(self, peer: str, now: float) -> bool:
         return now - self._since.get(peer, now) > self._profile.suspicion_longest_s
