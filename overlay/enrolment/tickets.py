@@ -69,7 +69,7 @@ _CODEC = Codec(Ticket, max_bytes=MAX_TICKET)
 
 def is_ticket(text: str) -> bool:
     """Whether a text has a ticket in it; it may be damaged."""
-    return PREFIX in _joined(text)
+    return PREFIX in _without_breaks(text)
 
 
 def write_ticket(ticket: Ticket) -> str:
@@ -81,7 +81,7 @@ def write_ticket(ticket: Ticket) -> str:
 
 def to_text(prefix: str, data: bytes) -> str:
     """Write bytes in a ticket's format, with any `prefix`."""
-    return prefix + base64.urlsafe_b64encode(data + _check(data)).decode().rstrip("=")
+    return prefix + base64.urlsafe_b64encode(data + _checksum(data)).decode().rstrip("=")
 
 
 def read_ticket(text: str) -> Ticket:
@@ -96,7 +96,7 @@ def read_ticket(text: str) -> Ticket:
 
 def from_text(prefix: str, text: str, codec: Codec) -> Any:
     """Return the message that `to_text` has written somewhere in a text, or None."""
-    match = _ENCODED.match(_joined(text).partition(prefix)[2])
+    match = _ENCODED.match(_without_breaks(text).partition(prefix)[2])
     encoded = match[0] if match else ""
     # All spaces were removed, so the following words may stick to the ticket. Try each length until
     # the checksum fits. No Base64 text has a length of 1 modulo 4.
@@ -106,7 +106,7 @@ def from_text(prefix: str, text: str, codec: Codec) -> Any:
     return None
 
 
-def _joined(text: str) -> str:
+def _without_breaks(text: str) -> str:
     return _BETWEEN.sub("", _QUOTED.sub("", text))
 
 
@@ -115,12 +115,12 @@ def _decoded(encoded: str, codec: Codec) -> Any:
         data = base64.b64decode(encoded + "=" * (-len(encoded) % 4), altchars=b"-_", validate=True)
         body = data[:-_CHECK_BYTES]
         check = data[-_CHECK_BYTES:]
-        if check != _check(body):
+        if check != _checksum(body):
             return None
         return codec.decode(body)
     except (binascii.Error, WireError, ValueError):
         return None
 
 
-def _check(data: bytes) -> bytes:
+def _checksum(data: bytes) -> bytes:
     return hashlib.sha256(b"gossipd ticket" + data).digest()[:_CHECK_BYTES]
