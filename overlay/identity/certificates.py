@@ -136,7 +136,7 @@ def check_chain(chain: Chain, authority: bytes, now: float) -> Certified:
 def read_chain(chain: Chain) -> Certified:
     """Return the contents of a chain that was verified before, without checking a signature. Raises
     BadCertificate."""
-    return _read(_parsed_chain(chain))
+    return _contents_or_malformed(_parsed_chain(chain))
 
 
 def site_of(chain: Chain) -> str:
@@ -223,13 +223,13 @@ def _verified(chain: Chain, authority: bytes) -> Certified:
             raise BadCertificate("foreign", "certified by another network's authority") from None
     if any(_path_length(above) is None for above in parsed[1:]):
         raise BadCertificate("foreign", "certified by a member that may not certify anybody")
-    certified = _read(parsed)
+    certified = _contents_or_malformed(parsed)
     if certified.role != "member" and len(parsed) > 1:
         raise BadCertificate("foreign", "an issuer appointed by an issuer")
     return certified
 
 
-def _read(parsed: tuple[x509.Certificate, ...]) -> Certified:
+def _contents_or_malformed(parsed: tuple[x509.Certificate, ...]) -> Certified:
     try:
         return _contents_of(parsed)
     except BadCertificate:
