@@ -14,10 +14,9 @@ Rules kept here:
 - a death in a neighbour's table is accepted if two members have signed it, and this peer's dial
   fails too;
 - a death in this peer's table ends when a link to the member opens;
-- a peer that was cut off, alone or with a few others, has declared members dead with few
-  signatures, or has declared most members dead. If such a member turns out to be alive, the peer
-  withdraws all its verdicts that a neighbour's table contradicts. Otherwise each of those members
-  would need a dial, or would flood the network with a refutation.
+- a wrong verdict suggests that this peer was cut off, if the verdict had few signatures or most
+  members are dead here. The peer then withdraws all verdicts that a neighbour's table contradicts.
+  Otherwise each of those members would need a dial, or would flood the network with a refutation.
 """
 
 from __future__ import annotations
@@ -44,10 +43,9 @@ class Disputes:
         self._table = known.table
         self._profile = profile
         # For members that are live here and dead elsewhere: their fate, with all votes seen so far.
-        self._deaths: dict[str, Fate] = {}
+        self._deaths_elsewhere: dict[str, Fate] = {}
         self._since: dict[str, float] = {}  # by member: when its dispute began
-        # The members to dial.
-        self._looks: list[str] = []
+        self._to_dial: list[str] = []
         # Until this time, the neighbours' tables overrule this peer's verdicts (see `found`).
         self._overruled_until = -math.inf
 
@@ -59,9 +57,9 @@ class Disputes:
         if entry is None or fate.incarnation < entry.incarnation:
             return
         # Collect the votes from all neighbours' tables, one for each observer.
-        earlier = self._deaths[peer].votes if peer in self._deaths else ()
+        earlier = self._deaths_elsewhere[peer].votes if peer in self._deaths_elsewhere else ()
         votes = {vote.observer: vote for vote in (*earlier, *fate.votes)}
-        self._deaths[peer] = Fate(
+        self._deaths_elsewhere[peer] = Fate(
             peer, fate.incarnation, State.DEAD, tuple(votes.values())[:MAX_VOTES]
         )
         # A death with fewer than two signatures is never accepted, so it needs no dial.
@@ -82,21 +80,21 @@ class Disputes:
 
     def take_looks(self) -> list[str]:
         """The members that this peer shall dial now."""
-        looks = self._looks
-        self._looks = []
+        looks = self._to_dial
+        self._to_dial = []
         return looks
 
     def not_found(self, peer: str, now: float) -> None:
         """Note that a dial of a member has failed. If its dispute is overdue and two members have
         signed its death, accept that death.
         """
-        # `unchecked` has the absent members that this peer knows only from a neighbour's table. Now
-        # that its own dial has failed, this peer may sign the death too (`Membership.testimony`).
+        # This peer signs no death that it knows only from a neighbour's table (`unchecked`). Now
+        # that its own dial has failed, it may sign this one (`Membership.testimony`).
         self._table.unchecked.discard(peer)
         if not self._is_overdue(peer, now):
             return
         del self._since[peer]
-        fate = self._deaths.get(peer)
+        fate = self._deaths_elsewhere.get(peer)
         if fate is not None and len(fate.votes) >= AGREEING:
             # Enter the death into this peer's table, without spreading it to others.
             self._known.judge([fate], "", now, tell=False)
@@ -109,20 +107,15 @@ class Disputes:
         at once. This peer withdraws a fate by itself only if it has too few signatures for that, or
         if the refutation is overdue.
         """
-        # The member's fate in this peer's table, and its death in the neighbours' tables.
         here = self._table.fate(peer)
-        elsewhere = self._deaths.get(peer)
+        elsewhere = self._deaths_elsewhere.get(peer)
         is_overdue = self._is_overdue(peer, now)
         self._end(peer)
         # The member is alive here. It only has to refute a death in other tables, if there is one.
         if here is None:
             return elsewhere
-        # The member refutes the fate only if two peers have signed it (AGREEING). This peer's own
-        # vote is not counted here.
         is_refutable = len({vote.observer for vote in here.votes} - {self._table.my_id}) >= AGREEING
-        # The verdict was wrong. If it had few signatures, or if most members are dead here, this
-        # peer was probably cut off, and its other verdicts are wrong too. So it believes the
-        # neighbours' tables for a while (`live_elsewhere`).
+        # This peer was probably cut off, so its other verdicts are wrong too (see the last rule).
         if here.state is State.DEAD and (not is_refutable or self._are_most_dead()):
             self._overruled_until = now + OVERRULED_BEATS * self._profile.heartbeat_s
         if not is_refutable or is_overdue:
@@ -131,26 +124,23 @@ class Disputes:
 
     def follow(self, changes: Iterable[Change]) -> None:
         """The table has changed: a death, a return or a new incarnation ends a dispute."""
-        if self._deaths or self._since:
+        if self._deaths_elsewhere or self._since:
             for change in changes:
                 if change.state is not State.SUSPECT:
                     self._end(change.entry.peer_id)
 
     def _end(self, peer: str) -> None:
-        """Forget the dispute about a member."""
-        self._deaths.pop(peer, None)
+        self._deaths_elsewhere.pop(peer, None)
         self._since.pop(peer, None)
 
     def _dial_if_overdue(self, peer: str, now: float) -> None:
-        """Start the dispute's clock, unless it runs already. Ask for a dial if it is overdue."""
         self._since.setdefault(peer, now)
         if self._is_overdue(peer, now):
-            self._looks.append(peer)
+            self._to_dial.append(peer)
 
     def _is_overdue(self, peer: str, now: float) -> bool:
         return now - self._since.get(peer, now) > self._profile.suspicion_longest_s
 
     def _are_most_dead(self) -> bool:
-        """Return whether this peer's table has more dead members than live ones."""
         dead = sum(fate.state is State.DEAD for fate in self._table.fates.values())
         return dead > self._table.live_count
