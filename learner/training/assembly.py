@@ -127,7 +127,7 @@ def one_peer_on(
         training=_training(job),
         frozen=frozen,
         penalty=_penalty(job, layout, [samples.y_train], samples.classes, device),
-        lr_multipliers=_multipliers(job, model, layout, device) if job.model.tunes_base else None,
+        shares=_multipliers(job, model, layout, device) if job.model.tunes_base else None,
     )
     if job.privacy.active and not is_live:
         trainer.use_noise(*_noise(job, [count]))

@@ -107,10 +107,10 @@ class Trainer:
         training: job.Training,
         frozen: Tensor | None = None,
         penalty: Penalty | None = None,
-        lr_multipliers: Tensor | None = None,
+        shares: Tensor | None = None,
     ) -> None:
         """`batches` and `samples` (the number of training records) have one entry for each peer.
-        `frozen`, bool [d], is true for the values that never change. `lr_multipliers`, float32, has
+        `frozen`, bool [d], is true for the values that never change. `shares`, float32, has
         a factor of the learning rate for each value of the parameters.
         """
         self.x = x
@@ -122,7 +122,7 @@ class Trainer:
         self._training = training
         self._frozen = frozen
         self._penalty = penalty
-        self._lr_multipliers = lr_multipliers
+        self._lr_multipliers = shares
         # The parameters of all peers, as the optimizer's only tensor. It is a view of `x`, so a
         # step of the optimizer changes `x`.
         self._parameters = torch.nn.Parameter(x[:, : layout.trained], requires_grad=False)
@@ -323,7 +323,7 @@ class Trainer:
         """Return a gradient for an algorithm that updates the model itself, float32 [n, d].
 
         It is the mean gradient over `batches` batches (0 means `round_steps`), plus weight decay as
-        in torch's SGD, times the per-parameter factors `lr_multipliers`. The learning rate schedule
+        in torch's SGD, times the per-parameter factors `shares`. The learning rate schedule
         advances by the number of batches.
         """
         count = batches or self.round_steps
@@ -357,7 +357,7 @@ class Trainer:
         self._parameters.grad = gradients[:, : self.layout.trained]
         self._optimizer.step()
         self._parameters.grad = None
-        # Multiply each parameter's step by its factor in `lr_multipliers`. Scaling the gradient
+        # Multiply each parameter's step by its factor in `shares`. Scaling the gradient
         # instead would not work, because Adam ignores a gradient's scale.
         if before_step is not None and self._lr_multipliers is not None:
             self._parameters.copy_(before_step.lerp_(self._parameters, self._lr_multipliers))
