@@ -339,13 +339,14 @@ def test_a_models_path_is_made_absolute(ctl, answers, data_dir, environment, tmp
 
 
 def test_an_export_during_training_says_that_the_model_is_not_final(
-    ctl, answers, data_dir, monkeypatch
+    ctl, answers, data_dir, monkeypatch, tmp_path
 ):
+    file = tmp_path / "m"
     monkeypatch.setattr("cli.control.models.export_model", lambda *_: {"size_bytes": 3})
-    code, out, err = ctl("--data-dir", data_dir, "model", "export", "/tmp/m")
+    code, out, err = ctl("--data-dir", data_dir, "model", "export", file)
     assert (code, "size bytes" in out) == (0, True)
     assert "training is not finished (round 7 of 100)" in err
-    code, out, err = ctl("--data-dir", data_dir, "--json", "model", "export", "/tmp/m")
+    code, out, err = ctl("--data-dir", data_dir, "--json", "model", "export", file)
     assert (code, json.loads(out)["size_bytes"], err) == (0, 3, "")
 
 

@@ -306,7 +306,7 @@ async def test_the_best_model_is_kept_and_exported(peers, small_job, tmp_path):
         def spoiled(number, *, rests):
             begin(number, rests=rests)
             if number == 4:
-                trainer.compute._y = (trainer.compute._y + 1) % 10
+                trainer.compute._targets = (trainer.compute._targets + 1) % 10
 
         trainer.begin = spoiled
 
