@@ -209,7 +209,7 @@ def _loggable(value: object) -> object:
         return [_loggable(str(element)) for element in value[:MAX_ITEMS]]
     if value is None or isinstance(value, int | float):
         return value
-    if re.search(r"/transfer-[0-9a-f]+\.part(/|$)", str(value)):
+    if re.search(r"[/\\]transfer-[0-9a-f]+\.part([/\\]|$)", str(value)):
         # The daemon has only a temporary copy, and does not know the client's path.
         return "a file of the client"
     return "a ticket" if is_ticket(str(value)) else str(value)[:MAX_CHARACTERS]

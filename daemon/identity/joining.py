@@ -184,7 +184,8 @@ async def _rejoin(tickets: list[Ticket], store: Store, credentials: Credentials,
     """Make a revoked peer a member again, with a new key. Returns whether that was possible."""
     if credentials.authority_key is not None:  # the founder certifies itself
         key = new_key()
-        credentials.renew(credentials.certify(key.public_key(), "founder"), key=key)
+        chain = credentials.certify(key.public_key(), "founder", site=credentials.site)
+        credentials.renew(chain, key=key)
         return True
     if not tickets:
         return False

@@ -72,7 +72,8 @@ class SentLog:
             entries = self._waiting
             self._waiting = {}
             try:
-                await self._store.in_thread(self._store.add_sent, entries.values())
+                with trio.CancelScope(shield=True):  # the entries are nowhere else now
+                    await self._store.in_thread(self._store.add_sent, entries.values())
             except StoreFailed:
                 for entry in entries.values():
                     self._add(entry)

@@ -419,7 +419,7 @@ class Relay:
                 await self._join(*streams)
         finally:
             waiting.ended.set()
-            self._callers[caller] -= 1
+            self._callers -= Counter([caller])
 
     def _refusal(self, target: str, caller: str) -> str:
         """Why a call is not passed on, '' if it is."""

@@ -49,6 +49,16 @@ async def test_every_method_that_is_not_read_only_has_its_entry_before_it_acts(
     assert "secret" not in (tmp_path / audit.FILE).read_text()
 
 
+@pytest.mark.parametrize("path", ["/data/transfer-1f.part", r"C:\data\transfer-1f.part\m"])
+async def test_the_temporary_copy_of_a_clients_file_is_not_named(tmp_path, path):
+    async def nothing(**_):
+        return {}
+
+    method = replace(methods.declared()["model.import"], handler=nothing)
+    await Auditor(tmp_path).around(method, "ward 1-a").handler(path=path)
+    assert "a file of the client" in (tmp_path / audit.FILE).read_text()
+
+
 @pytest.mark.study
 async def test_polled_results_get_an_entry_for_each_reader_run_and_hour(tmp_path, clock):
     reply = {"state": "computing", "in_short": {"sentences": []}}

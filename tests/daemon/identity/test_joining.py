@@ -291,11 +291,14 @@ async def test_a_founder_that_revoked_its_id_certifies_a_new_key(world):
     """The old id is revoked, and the next key is lost."""
     network = await world.join()
     before, authority = world.credentials.peer_id, world.credentials.authority
+    key = world.credentials.key.public_key()
+    world.credentials.renew(world.credentials.certify(key, "founder", site="north"))
     world.revoke_me()
     assert await world.join() == network
     world.restart()
     mine = world.credentials
     assert mine.peer_id != before
+    assert mine.site == "north"
     assert (mine.authority, mine.certified.role, mine.is_founder) == (authority, "founder", True)
     assert world.asked == []
     assert before in Revocations(stored_revocations(world.store)[0])

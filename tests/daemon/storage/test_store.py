@@ -5,8 +5,10 @@ import time
 
 import pytest
 import trio
+import trio.testing
 
 import daemon.storage.store as store_module
+from daemon.storage.sent import SentLog
 from daemon.storage.store import (
     PrivateSteps,
     Round,
@@ -254,6 +256,20 @@ def test_what_was_sent_adds_up_by_hour_and_nothing_is_deleted(store):
     ]
     assert [one.hour for one in store.sent(11, 10)] == [11]
     assert [one.hour for one in store.sent(0, 1)] == [11]
+
+
+async def test_a_cancelled_write_loses_nothing_that_was_sent(store):
+    log, release = SentLog(store, None), threading.Event()
+    log.add("a", "1-x", "round", round=3, size=100)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(store.in_thread, release.wait)  # so the write has to wait
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.start_soon(log.write)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+        release.set()
+    await log.write()
+    assert [(one.messages, one.bytes) for one in store.sent(0, 10)] == [(1, 100)]
 
 
 def test_private_steps_add_up_until_there_are_new_data(store):
