@@ -50,7 +50,8 @@ BAD_NUMBER = "NaN, an infinity or an integer beyond 2**53"
 class Call:
     """This peer's part in the next mean of a key.
 
-    `values` are the bytes of the caller's tensors, and `exponents` come from `check_values`.
+    `values` are the bytes of the caller's tensors, and `exponents` come from `check_values`. `used`
+    is what this peer remembers about the key from earlier calls.
     """
 
     def __init__(
@@ -71,8 +72,8 @@ class Call:
         self._values = values
         self._exponents = exponents
         self.request = request
-        # The caller's `after` may be too high. So `last_number` follows it only once this call's
-        # mean exists.
+        # `request.after` is the number of the key's last mean, as the caller states it. It may be
+        # too high, so `last_number` does not depend on it until this call's mean exists.
         after = used.number if request.after is None else request.after
         self._number = after + 1  # the number of this call's mean
         self.last_number = used.number  # of the last mean that this peer knows of
@@ -99,7 +100,7 @@ class Call:
                 async with open_unwrapping_nursery() as nursery:
                     nursery.start_soon(callers.run)
                     while self.mean is None:
-                        if callers.is_over:
+                        if callers.is_over:  # another member has the mean
                             await self._fetch_mean()
                         else:
                             await self._attempt(nursery)
@@ -142,7 +143,7 @@ class Call:
         # Without masks, the public key is used only to name the transfers.
         secret = X25519PrivateKey.generate()
         public_key = secret.public_key().public_bytes_raw()
-        # `Incoming` fetches the others' shares and slices. It is made for the rounds of a training
+        # `Incoming` fetches the others' shares and slices. It was written for a training
         # run, so this mean poses as round 1 of a run. The group's size is not known yet, so it gets
         # the length of a slice for each possible size.
         incoming = Incoming(
@@ -197,7 +198,9 @@ class Call:
     async def _sum(
         self, group: MaskForGroup, secret: X25519PrivateKey, incoming: Incoming
     ) -> Sequence[Payload] | None:
-        """Return the parts of a group's mean, or None if the agreement has given up."""
+        """Sum with a group. Returns the mean's bytes in one or more buffers, or None if the
+        attempt was given up.
+        """
         dtype_counts = self._layout.dtype_counts
         is_masked = self.request.is_masked
         terms = _terms(group, is_masked=is_masked)
@@ -244,8 +247,8 @@ class Call:
         """
         callers = self.callers
         donors = callers.agreement.donors
-        # A donor has the mean. Its `standing` is the last state that it has
-        # reported, in which `joint.digest` names the group of that mean. If none of this call's
+        # A donor has the mean. Its `standing` is the last state that it has reported, in which
+        # `joint.digest` names the group of that mean. If there is no donor, or none of this call's
         # attempts had that group, this peer is not in the mean.
         standing = callers.agreement.members[donors[0]].standing if donors else None
         group = self._attempts.get(standing.joint.digest) if standing else None
@@ -292,7 +295,7 @@ class Call:
         AverageFailed if a member has sent a bad number, or if the values cannot be summed.
         """
         reply, data = await self._arithmetic.compute(command, *payload)
-        if reply.invalid is not None:
+        if reply.invalid is not None:  # the sender's index in the group
             raise self._bad_number_from(list(group.members)[reply.invalid])
         if reply.problem:
             remedy = "check that all run the same gossipd, with weights within a factor of 2**40"

@@ -11,9 +11,11 @@ once the sender's values wait for a group. When all members of a group are ready
 same group, the agreement has the effect `MaskForGroup`, which means "sum with this group", even
 without masks. The effect `GiveUp` ends an attempt.
 
-The event `TakesPart(True)` begins the agreement, and `TakesPart(False)` tells the others not to
-wait for this peer. `Offered` says that this peer's values are ready, and has nothing to do with the
-offers below. `Linked` makes the agreement send its notes to a member again.
+The main events are:
+- `TakesPart(True)` begins the agreement; `TakesPart(False)` tells the others not to wait for this
+  peer;
+- `Offered` says that this peer's values are ready. It has nothing to do with the offers below;
+- `Linked` makes the agreement send its notes to a member again.
 
 There is a shortcut. A call that expects only the kept group sends one note to each member: its
 offer (`AverageAgain`). A member that has the offers of the whole group begins the sum. It withdraws
@@ -23,7 +25,8 @@ the *grace period* ends. That is the time for which a call waits for further cal
 
 Rules kept here:
 - only members that the call admits get its notes, and only their notes count;
-- a member with another layout gets this peer's description, so both can name the difference;
+- a member with another layout gets a description of this peer's tensors, so both can name the
+  difference;
 - the first attempt waits for `min_peers` callers, for the grace period unless all who are expected
   have called, and until the callers hear each other. Otherwise the fastest two would agree without
   the others.
@@ -129,9 +132,7 @@ class Callers:
     # Agreeing.
 
     def begin(self, deadline: float) -> None:
-        """Start listening to the others, and decide whether to try the shortcut with the kept
-        group.
-        """
+        """Choose the shortcut, by setting `kept_group`, or else begin the agreement."""
         self._deadline = deadline
         self._is_open = True
         self._linked = self._reachable()
@@ -153,7 +154,7 @@ class Callers:
         """
         tries_shortcut = bool(self.kept_group)
         if tries_shortcut:
-            self._offer_again(ready)
+            self._offer_again(ready)  # `mask` is set as soon as all offers are here
         if not self._has_gathered:
             await self._gather()
             self._has_gathered = True
@@ -273,6 +274,7 @@ class Callers:
         self._uninformed = set(offers)
 
     def _give_up_shortcut(self) -> None:
+        """If this peer still tries the shortcut, begin the agreement instead."""
         if self.kept_group:
             self._offer = None
             self.kept_group = ()
@@ -436,6 +438,7 @@ class Callers:
         """Take a member's note with this call's key."""
         if peer not in self._linked or peer not in self._partners.overlay.links:
             return
+        # The member reports the number of the key's last mean.
         if isinstance(note, AverageOver):
             if note.number > self._after:
                 self.last_numbers[peer] = note.number
@@ -456,7 +459,7 @@ class Callers:
     def _on_offer(self, peer: str) -> None:
         if self._offer is not None and peer in self.kept_group:
             self._compare_offers()
-        else:  # this peer's notes make the member withdraw its offer
+        else:  # send the agreement's notes, which make the member withdraw its offer
             self._give_up_shortcut()
             self.handle(events.Linked(peer))
 

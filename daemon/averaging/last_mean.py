@@ -88,6 +88,7 @@ class LastMean:
             if not self._keepers():
                 # Ask again: a keeper may have answered just before that mean was complete.
                 await self._ask()
+                # A known number stays, so that a keeper of that mean or of a later one will do.
                 self.number = self.number or self._highest_number()
             if not self.number:
                 return None
@@ -106,8 +107,8 @@ class LastMean:
             self._changed.unpark_all()
 
     def follow(self, relinked: str = "") -> None:
-        """Apply changes of links, members and blocks. `relinked` is a member with a new link, which
-        may have missed a question.
+        """Wake the fetch after a change of links, members or blocks. `relinked` is a member with a
+        new link. It may have missed the question, so it is asked again.
         """
         self._asked.discard(relinked)
         self._changed.unpark_all()
@@ -150,6 +151,7 @@ class LastMean:
         possible = {*partners.users(), *overlay.links}
         if not overlay.links:
             possible = {entry.peer_id for entry in overlay.members.live()}
+        # Older releases cannot answer the question.
         older = {peer for peer in overlay.links if not partners.keeps_groups(peer)}
         return partners.admitted(possible, self._lookup.peers) - older - self._answers.keys()
 
