@@ -99,9 +99,11 @@ def _check_matchings(data: DataSettings, source: str) -> list[Problem]:
 
 
 def _check_texts(matching: dict[str, Any], key: str, source: str) -> list[Problem]:
-    """Check the tables of a matching that the section [data] itself does not have."""
+    """Check a matching's tables "headings", "units" and "notation", which the section [data] itself
+    does not have.
+    """
     problems = []
-    for part in SEEN:  # the tables "headings" and "units"
+    for part in SEEN:  # "headings" and "units"
         if not all(isinstance(text, str) for text in matching.get(part, {}).values()):
             problems.append(Problem(source, f"{key}.{part}", "can only have texts, in quotes"))
     choices = {"decimal": (".", ","), "dates": ("day first", "month first")}
@@ -201,6 +203,7 @@ def check_allowed(reference: str) -> str:
     machine. Return what is wrong with it, or ''.
     """
     downloads = DOWNLOADS.values()
+    # `check_source` returns what is wrong with the name of a data source, or ''.
     if is_code_reference(reference) or reference in downloads or not check_source(reference):
         return ""
     forms = f"package.module:name, folder:PATH, npz:PATH, csv:PATH or one of {', '.join(downloads)}"

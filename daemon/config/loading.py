@@ -27,7 +27,7 @@ NO = ("false", "no", "off", "0")
 # Matches the variables (as NAME=VALUE) that Kubernetes sets in a pod for each Service. For a
 # Service called "gossipd" or "gossipd-alice" they begin with GOSSIPD_, and must not be reported as
 # unknown settings. A name that ends with _PORT could also be a setting, such as
-# GOSSIPD_OVERLAY_MAP_PORT, so there the value must be a URL too
+# GOSSIPD_OVERLAY_MAP_PORT, so it matches only if its value is a URL
 # (https://kubernetes.io/docs/concepts/services-networking/service/#environment-variables).
 OF_A_SERVICE = re.compile(
     r"\w+_SERVICE_(HOST|PORT|PORT_\w+)=.*"
@@ -128,7 +128,8 @@ def read_environ(environ: Mapping[str, str], problems: list[Problem]) -> dict[st
     """Return the table of the settings in the variables GOSSIPD_<SECTION>_<KEY>, and in short forms
     such as GOSSIPD_DATA_DIR. Unknown variables are appended to `problems`.
     """
-    # By each variable's name: the section and the dataclass field of its setting.
+    # By each variable's name: the section and the dataclass field of its setting. `settable` lists
+    # the sections, and a section's `default_factory` is its dataclass.
     known = {
         f"GOSSIPD_{section.name}_{key.name}".upper(): (section.name, key)
         for section in settable(Config)

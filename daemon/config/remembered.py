@@ -125,8 +125,8 @@ def recall(
     is_same_file = not named and str(config_file.path.absolute()) == last.file
     changed = _changed_keys(file_settings, last.in_file if is_same_file else {})
     if _keeps_upload(last, given_now, file_settings):
-        # In a named file, all settings count as changed, which would replace the upload. So count
-        # those of [data] only if the user has really edited them since the last start.
+        # The file's [data] must not replace the upload merely because the file is named. So its
+        # settings count as changed only if the user has edited them since the last start.
         edited = _changed_keys(file_settings, last.in_file)
         changed = {key for key in changed if key in edited or not key.startswith("data.")}
         # The command still names the data that the upload has replaced. Ignore them.
@@ -258,6 +258,7 @@ def _keeps_upload(last: Memory, given_now: Settings, file_settings: Settings) ->
     new data. `given_now` has the settings from this start's flags and variables.
     """
     source = str(last.given.get(SOURCE))
+    # `upload_with` tells whether a data source is in an upload.
     if not upload_with(source) or missing_path(source):
         return False
     named = _absolute(given_now, _working_directory()).get(SOURCE)
@@ -290,7 +291,7 @@ def remember_also(data_dir: Path, settings: Settings) -> None:
     OSError.
     """
     last = _read(data_dir / FILE, [])
-    # Note which data the upload replaces. A second upload does not overwrite that note.
+    # A new SOURCE here is an upload. Note which data it replaces, unless those are an upload too.
     if SOURCE in settings and not upload_with(before := str(last.given.get(SOURCE, ""))):
         last = replace(last, replaced=before)
     _write(data_dir / FILE, replace(last, given=last.given | settings))
@@ -360,6 +361,7 @@ def _dotted(table: Mapping[str, Any]) -> Settings:
 
 
 def _site_settings(settings: Settings) -> Settings:
+    """Select what may be remembered: the settings of SITE, and the strict ones of LIMITS."""
     return {
         key: value
         for key, value in settings.items()
@@ -368,7 +370,7 @@ def _site_settings(settings: Settings) -> Settings:
 
 
 def _watched_settings(settings: Settings) -> Settings:
-    """Select the site settings and all keys of LIMITS. Limits that are not strict are included, so
+    """Select the settings of SITE and of LIMITS. Limits that are not strict are included, so
     that the next start notices when they change in the file.
     """
     return {key: value for key, value in settings.items() if key in SITE or key in LIMITS}
@@ -382,10 +384,10 @@ def _working_directory() -> str:
 
 
 def _anchor_folder(file_settings: Settings, changed: set[str], last_folder: str) -> str:
-    """Return the folder to which the configuration file's paths are relative.
+    """Return the folder to which the configuration file's paths of data are relative.
 
-    That is the last start's folder, unless the file now names other data and these can be found
-    from the working directory.
+    That is the last start's folder. It is the working directory if there is no `last_folder`, or if
+    the file now names other data and these can be found from the working directory.
     """
     source = file_settings.get(SOURCE)
     is_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)

@@ -340,13 +340,14 @@ class Config:
     share: ShareSettings = section(ShareSettings)
     privacy: PrivacySettings = section(PrivacySettings)
     lie: LieSettings = section(LieSettings)
+    # `found` declares a field that the program fills in, and that the user cannot set.
     job: str = found("")  # the id of the added job that this copy is for; '' for the first job
     priority: int = found(0)  # if not all jobs can train at once, a higher priority goes first
     file: str = found("gossipd.toml")  # the path of the configuration file
 
     def own_table(self, job_name: str) -> dict[str, Any]:
-        """Return the owner's settings for reading its data table in the job with this name, in the
-        form of `learner.job.columns.OwnTable`. Its key `file` tells the owner where to change them.
+        """Return `data.own` with two more keys: `matching`, the matching for the job with this
+        name, and `file`, a text that tells the owner where to change these settings.
         """
         file = self.file
         if self.job:
@@ -361,7 +362,7 @@ class Config:
 
     @property
     def peer_dir(self) -> Path:
-        """The data directory of the whole peer. An added job's `data_dir` is a folder inside it."""
+        """The data directory of the whole peer. An added job's `data_dir` is jobs/ID inside it."""
         return self.data_dir.parents[1] if self.job else self.data_dir
 
     @property
