@@ -59,7 +59,9 @@ class Caller:
 
 
 class NotAdmitted(Exception):
-    """A request that is refused before its body is read; `status` is the HTTP status."""
+    """A request that is refused without reading the rest of its body. `status` is the HTTP status,
+    and `is_json` is true if `reason` is JSON instead of plain text.
+    """
 
     def __init__(self, status: int, reason: str, *, is_json: bool = False) -> None:
         super().__init__(reason)
@@ -115,6 +117,7 @@ class Access:
         if any(name in headers for name in BROWSER_HEADERS):
             raise NotAdmitted(403, "requests from web pages are refused\n")
         if self.tokens is None:
+            # The listener has stored the name of the user at the other end of the socket.
             return Caller(Right.ADMIN, scope["state"].get("user", "unknown"), has_home=True)
         if not self._is_own_name(headers.get(b"host", b"")):
             raise NotAdmitted(403, "requests for a foreign host name are refused\n")

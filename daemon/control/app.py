@@ -88,7 +88,8 @@ class ControlApp:
         self._websocket_count = 0  # of this listener alone, for MAX_WEBSOCKETS
 
     async def __call__(self, scope: dict[str, Any], receive: Receive, send: Send) -> None:
-        # The clock closes the connection unless a request is admitted in time (`listener`).
+        # The clock closes the connection unless a request is admitted in time. It stops while a
+        # request is served, and then starts again for the next one.
         clock: Clock = scope["state"]["clock"]
         if not scope["http_version"].startswith("1."):
             # Refuse HTTP/2: its parallel requests on one connection would avoid the limits.
@@ -151,10 +152,11 @@ class ControlApp:
                     raise TokenRefused(403, "average needs the admin token\n", ONLY_READS)
                 if verb not in ("POST", "GET"):
                     raise NotAdmitted(405, "POST a safetensors file, or GET the last mean\n")
-                with scope["state"]["large_reads"]():
+                with scope["state"]["large_reads"]():  # read the socket in large pieces
                     await self._while_admitted(self._average, scope, receive_if_admitted, send)
             case _ if path in PATHS and self._transfers is not None:
                 methods = await self._methods(job)
+                # Only a PUT has a body, during which the token is checked again.
                 source = receive_if_admitted if scope["method"] == "PUT" else receive
                 await self._transfers.serve(
                     scope, source, send, path=path, methods=methods, right=right

@@ -7,11 +7,12 @@ declares what is recorded about it (`jsonrpc.Audit`).
 Rules kept here:
 - a call that changes something is recorded before it runs. If the call fails, a second entry says
   so;
-- a call that cannot be recorded is refused, unless it stops something or frees disk space;
+- a call that cannot be recorded is refused, unless it stops something or frees disk space
+  (`Audit.is_always_possible`);
 - a read-only call is recorded after it has run, because only its reply shows whether it has
   results. The entry is written before that reply is sent. If that entry cannot be written, the
   caller still gets the results, and the daemon's log says so;
-- only the parameters that a method's rule names are recorded. So a new parameter cannot put
+- only the parameters in `Audit.shows` are recorded. So a new parameter cannot put
   training data or secrets into the log by accident;
 - entries are written in a thread, one at a time, because the event loop must not wait for the disk.
   A caller goes on only when its entry is on the disk, so a cause is always listed before its
@@ -88,7 +89,7 @@ class Auditor:
         async def handler(**arguments: Any) -> Any:
             run = arguments.get("run")  # the call may be about an earlier run than the current one
             job_and_run = f"{job.rpartition(' ')[0]} {_loggable(run)}" if job and run else job
-            if has_results is not None:
+            if has_results is not None:  # a read-only method
                 reply = await method.handler(**arguments)
                 if has_results(reply):
                     await self._record_reading(method.name, job_and_run)
@@ -136,9 +137,9 @@ class Auditor:
         reading = (WHO.get(), action, job)
         if reading in self._read_until:
             return
-        # This short pause stays if the entry cannot be written.
+        # Try again after RETRY_S if the entry cannot be written, and otherwise after REPEATS_S.
         self._read_until[reading] = now + RETRY_S
-        # Shielded, because the caller's next calls rely on this entry.
+        # Shielded: the caller's next calls write no entry, so this one must not be cancelled.
         with trio.CancelScope(shield=True):
             if await self._append(action, job, {}, is_needed=False):
                 self._read_until[reading] = now + REPEATS_S
@@ -179,7 +180,7 @@ def _writer() -> trio.CapacityLimiter:
 
 
 async def note(data_dir: Path, action: str, **details: Any) -> None:
-    """Call `audit.note` in a thread. The entry is written also if the caller is cancelled, because
+    """Write an entry, in a thread. The entry is written also if the caller is cancelled, because
     its action may have taken place."""
     write = functools.partial(audit.note, data_dir, action, **details)
     with trio.CancelScope(shield=True):

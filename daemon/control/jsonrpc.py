@@ -71,12 +71,14 @@ class WithoutDaemon(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """One method of the API. `declaring.method` creates it, and explains its fields."""
+    """One method of the API. The decorator `method` in `daemon.control.declaring` creates it."""
 
     name: str
     summary: str
     handler: Handler
     read_only: bool
+    # Whether the page may call it although it is not read-only. A tuple allows only these
+    # parameters.
     on_page: bool | tuple[str, ...] = False
     errors: tuple[Code, ...] = ()  # besides those that any method can raise
     audit: Audit = field(default_factory=Audit)
@@ -139,7 +141,8 @@ async def answer(
     """Call the methods that `body` requests, and return the JSON response. It is '' if `body` has
     only notifications.
 
-    `on_refused` is called for each call that a `read_only` caller is not allowed to make.
+    `connection` is the caller's websocket, for the handlers that want it. `on_refused` is called
+    for each call that a `read_only` caller is not allowed to make.
     """
     try:
         # Python would accept NaN and Infinity, which are not JSON.
@@ -223,7 +226,7 @@ def _resolve_call(item: Any, caller: _Caller) -> tuple[Method, dict[str, Any]]:
 
 
 def _bind_arguments(item: Any, method: Method | None) -> tuple[dict[str, Any], dict[str, Any]]:
-    """Let jsonrpcserver validate a request. Return the arguments by name, and its error object
+    """Let jsonrpcserver validate a request. Return the arguments by name, and the error object
     (empty if the request is valid).
 
     jsonrpcserver does not get the real method, but a stand-in with the same signature that only

@@ -164,11 +164,12 @@ class _Connections:
         self._app = app
         self._config = config
         self._context = context
-        self._open: set[_BoundedStream] = set()
-        self._refused: set[_BoundedStream] = set()
+        self._open: set[_BoundedStream] = set()  # served by `app`
+        self._refused: set[_BoundedStream] = set()  # served by `_too_many`
         self._has_warned = False
 
     async def handle_local(self, socket_stream: trio.SocketStream) -> None:
+        # On Windows, this waits until the client has closed too, so that it can read a refusal.
         async with lingering(socket_stream):
             await self.handle(socket_stream)
 
@@ -195,7 +196,7 @@ class _Connections:
                         "large_reads": stream.large_reads,
                         "passed_memory": lambda: stream.memory,
                     },
-                    too_big=clock.cut,
+                    too_big=clock.cut,  # called after a websocket message that is too big
                 ).run()
         except* Exception as errors:
             # Hypercorn did not expect what the client sent. The content is not logged.
@@ -297,8 +298,9 @@ class _BoundedStream(trio.abc.HalfCloseableStream):
             return await self._stream.receive_some(LARGE_READ_BYTES)
         size = min(max_bytes or RECEIVE_BYTES, RECEIVE_BYTES)
         if not self._may_get_memory:
-            # Only the first read takes a descriptor. The kernel closes any that come later.
             return await self._stream.receive_some(size)
+        # The first read of a Unix socket also takes the descriptor of the client's shared memory,
+        # if there is one. The kernel closes any that come later.
         self._may_get_memory = False
         try:
             data, self.memory = await passed_memory.receive(self.socket, size)

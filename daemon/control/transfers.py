@@ -50,8 +50,8 @@ RESULT = "result.json"  # the file in an archive that has the method's result
 # Temporary names end in .part, so that backups leave them out.
 FOLDER = "transfers"
 NAME = "transfer-{}.part"
-# Code that a job brings runs in a sandbox, and can use only its checkpoint folder. So temporary
-# files are copied into that folder. These glob patterns find such copies.
+# Code that a job brings runs in a sandbox, and can use only its checkpoint folder. So the methods
+# copy temporary files into that folder. These glob patterns find such copies after a crash.
 COPIES = tuple(f"{job}checkpoints/*/*{NAME.format('*')}*" for job in ("", "jobs/*/"))
 
 Methods = Mapping[str, Method]
@@ -128,7 +128,7 @@ class Transfers:
         try:
             async with self.received(body, content_length(scope)) as file:
                 if file is None:
-                    return
+                    return  # the client has disconnected
                 params = {"name": "the uploaded file", **_parameters_of(query), "path": str(file)}
                 result = await _call(methods, "model.import", params)
         except TransferFailed as failure:
@@ -149,7 +149,7 @@ class Transfers:
         self, method: str, methods: Methods, query: dict[str, str], receive: Receive, send: Send
     ) -> None:
         async with self.temporary() as file:
-            folder = file.parent
+            folder = file.parent  # the method fills the whole temporary folder
             result = await _call(methods, method, {**_parameters_of(query), "folder": str(folder)})
             with disk_errors():
                 await trio.Path(folder / RESULT).write_text(json.dumps(result), encoding="utf-8")

@@ -100,7 +100,7 @@ class Connection:
                 self._nursery.start_soon(self._keep_checking)
                 await self._answer_messages()
                 self._nursery.cancel_scope.cancel()
-            if (closing := self._closing) is None:
+            if (closing := self._closing) is None:  # the client has closed the websocket
                 return
             await self._send(
                 {"type": "websocket.close", "code": closing.code, "reason": closing.reason}
@@ -116,7 +116,8 @@ class Connection:
         (None: only new events), as in `EventLog.subscribe`.
 
         Returns the `since` with which the client should subscribe again if it loses the connection
-        before any event. Raises RpcError beyond MAX_SUBSCRIPTIONS.
+        before any event. That is never 0, because with 0 the log reports no lost events. Raises
+        RpcError beyond MAX_SUBSCRIPTIONS.
         """
         if self._subscriptions >= MAX_SUBSCRIPTIONS:
             message = f"a connection can have at most {MAX_SUBSCRIPTIONS} subscriptions"
@@ -170,5 +171,6 @@ class Connection:
         return True
 
     def _close(self, closing: Closing) -> None:
+        """End the tasks of `serve`, which then sends the close frame. The first reason counts."""
         self._closing = self._closing or closing
         self._nursery.cancel_scope.cancel()
