@@ -141,7 +141,7 @@ class Credentials:
         self._join(enrolled)
 
     def prepare(self, key: Ed25519PrivateKey, chain: Chain) -> None:
-        """Store the next key and its certificate until the old id is revoked."""
+        """Write the next key and its certificate to identity.next. The old key stays in use."""
         write_secret(self._folder / "identity.next", to_pem(key) + certificates_to_pem(*chain))
 
     def use_next_key(self) -> bool:
@@ -179,8 +179,8 @@ class Credentials:
         self.renew(self.certify(key, "founder", lifetime_s=lifetime_s, site=site))
 
     def sign_again(self, revocation: Revocation) -> Revocation:
-        """At the founder: return a copy of an issuer's revocation, signed with the authority's key
-        (`daemon.storage.members` says when that is needed).
+        """At the founder: return a copy of an issuer's revocation, signed with the authority's key.
+        Issuers' revocations from protocol version 6 or earlier count only after that.
         """
         assert self.authority_key is not None
         now = int(time.time())
@@ -221,7 +221,8 @@ class Credentials:
         return contexts(identity, identity, self.authority)
 
     def _join(self, enrolled: Enrolled) -> None:
-        """Adopt a network's authority and this peer's chain, and write both files.
+        """Adopt a network's authority and this peer's chain, and write network.crt and
+        identity.pem.
 
         A crash between the two writes can leave a chain that does not match network.crt.
         `_read_membership` ignores such a chain.

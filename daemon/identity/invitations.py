@@ -2,7 +2,7 @@
 
 A newcomer may show its ticket to any member, which then passes the request on to the issuers. A
 renewal (`Registrar.renew`) needs no ticket. `Denied(kind, text)` is the refusal that the other peer
-gets; programs decide by its `kind`.
+gets; programs decide by its `kind`. In this module, `invitation` means a ticket's row in the store.
 
 Rules kept here:
 - only the hash of a ticket's secret is stored, so a reader of the database cannot redeem it;
@@ -230,7 +230,7 @@ class Registrar:
     async def _job_of_issuers(self, asked: Ask, accept: Accept) -> Preview:
         """Ask the issuers to show the job to the holder of a ticket that was not made here."""
         issuer_addresses = issuers(self._overlay, "member")[:MAX_ASKED]
-        silent = {issuer for issuer, _ in issuer_addresses}
+        silent = {issuer for issuer, _ in issuer_addresses}  # they have not answered yet
         denied = None  # the refusal of an issuer whose release is too old for previews
         is_accepted = False
         # The time limit and the lock cover only the search for the ticket's maker. Once the maker
@@ -257,6 +257,7 @@ class Registrar:
                             raise Denied("busy", reason) from None
                     except Denied as error:
                         silent.discard(issuer)
+                        # Try the next issuer if this one is too old, or does not know the ticket.
                         if error.kind == "older":
                             denied = error
                         elif error.kind != "unknown" or is_accepted:
@@ -286,8 +287,9 @@ class Registrar:
     def _not_found(self, silent: set[str]) -> Denied:
         """Return the refusal for a ticket that no issuer has recognized.
 
-        Only a ticket's maker knows the ticket. So the refusal is not final ("away") if an issuer
-        is absent, or is in `silent`: it should have been asked, and has not answered.
+        Only a ticket's maker knows the ticket, and it may be an issuer that is absent or has not
+        answered (`silent`). If there is such an issuer, the refusal has the kind "away", which
+        means "try again later".
         """
         if silent:
             return Denied("away", AWAY)
@@ -311,6 +313,7 @@ class Registrar:
         new_id = key_id(key)
         revocations = self._overlay.members.revocations
         is_known = self._overlay.table.get(member.peer_id) is not None
+        # For a member that is not in the table, the revocation of its issuer counts too.
         revoked_by = revocations.against(member, known=is_known)
         # A member whose answer was lost may ask again for the same key, although its old id is
         # revoked already. A revocation's `key` is the pair of the revoked id and its successor.

@@ -79,7 +79,7 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
         # on the disk, and `use_next_key` completes the change. Otherwise this peer was excluded.
         if not credentials.use_next_key() and not await _rejoin(tickets, store, credentials, tcp):
             log.warning("this peer was revoked: it has no links; ask for a new ticket")
-    elif needs_ticket(credentials, is_revoked=False):
+    elif needs_ticket(credentials, is_revoked=False):  # its certificate has expired
         if not tickets:
             raise _certificate_expired(config)
         await _enrol(tickets[0], store, credentials, tcp)
@@ -89,6 +89,7 @@ async def join_network(config: Config, store: Store, credentials: Credentials, t
 
 
 def _is_revoked(peer_id: str, store: Store) -> bool:
+    # The second list, which is ignored here, has issuers' revocations in an outdated format.
     return peer_id in Revocations(stored_revocations(store)[0])
 
 
@@ -210,8 +211,9 @@ async def _enrol(ticket: Ticket, store: Store, credentials: Credentials, tcp: Tc
             if left_s <= 0:
                 reason = "the ticket has expired, and its maker is not online: ask for a new one"
                 raise CannotJoin(reason) from None
-            # A member, such as a relay, has answered for the absent issuer. Extend the deadline,
-            # so that this peer keeps trying even if that member is unreachable for a while.
+            # A member, such as a relay, has answered that the issuer is absent. Extend the deadline
+            # to the ticket's expiry, so that this peer keeps trying even if that member is
+            # unreachable for a while.
             deadline = trio.current_time() + left_s
             warning = f"{error}. This peer keeps trying; ask the ticket's maker to start gossipd"
             wait_s = AWAY_RETRY_S

@@ -5,8 +5,7 @@ Rules kept here:
   founder renews an issuer's certificate. A failure is reported, and the renewal is tried again;
 - a certificate is never replaced by one that is not valid now, or is worse (`_why_worse`);
 - to change its key, the peer uses its old certificate to get a certificate for the new key,
-  revokes the old id itself, and restarts under the new id with all its state. If the peer is an
-  issuer, the founder signs again what the peer had signed about others under the old id.
+  revokes the old id itself, and restarts under the new id with all its state.
 """
 
 from __future__ import annotations
@@ -131,7 +130,8 @@ async def renew(node: Renewing) -> None:
 async def take_site(node: Renewing, site: str) -> None:
     """Get a certificate that names `site`, the first site of a study that this peer has submitted.
 
-    The founder certifies itself, and an issuer asks the founder. Raises NotRenewed or OSError.
+    The founder certifies itself. An issuer asks for an ordinary renewal, to which the founder adds
+    the site. Raises NotRenewed or OSError.
     """
     async with node.certificate_lock:
         if node.wants_restart:
@@ -178,8 +178,9 @@ async def _from_an_issuer(
     """Get a certificate from an issuer, for this peer's key or for a new key. A new key needs the
     `revocation` of the old id.
 
-    An issuer that certifies a new key revokes the old id, so a bad certificate could then not be
-    refused. Therefore each issuer is first tested with an ordinary renewal of the old key.
+    Before an issuer gets a new key, it is tested with an ordinary renewal of the old key. The
+    reason is that it revokes the old id when it certifies the new key. This peer could then no
+    longer refuse a bad certificate.
     """
     reasons = []
     credentials = node.credentials
@@ -195,6 +196,7 @@ async def _from_an_issuer(
                     continue
                 if keeps_key:
                     return chain
+            # Only a key change gets here.
             credentials.next_key = key
             return await _ask(node, address, key, revocation)
         except (Denied, Unreachable) as error:
