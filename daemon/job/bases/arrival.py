@@ -124,6 +124,7 @@ class Arrival:
             return False
         if not storage.is_whole(self._folder, self.base):
             await self._scan_disk()
+        # `storage.take` searches, and raises BaseError if it finds no complete copy.
         take = partial(storage.take, self._folder, self.base, map(Path, config.bases.folders))
         try:
             await trio.to_thread.run_sync(take, abandon_on_cancel=True)
@@ -155,10 +156,10 @@ class Arrival:
                 await trio.to_thread.run_sync(storage.finish, self._folder, self.base)
             except BaseError:  # a file was changed after its check; it will be fetched again
                 return False
-            self.source = self.source or HERE
+            self.source = self.source or HERE  # no source: all pieces were on the disk already
             return True
-        # The base is still incomplete. A neighbour that is fetching it (COMING) will soon have
-        # pieces, so its answer restarts the wait of NEIGHBOURS_S, as a piece does.
+        # The base is still incomplete. A neighbour that answers COMING is fetching it, and will
+        # have pieces soon. So that answer restarts the wait of NEIGHBOURS_S, as a piece does.
         self.source = ""
         self.received = neighbours.received
         self._progress_samples.clear()

@@ -70,6 +70,9 @@ class JobBase:
 
     @property
     def _is_accepted(self) -> bool:
+        """Whether the job is neither refused nor waiting for approval, and is no closed study
+        without this peer.
+        """
         posted = self._board.posted
         if posted is None or self._local.is_outside:
             return False
@@ -183,6 +186,7 @@ class JobBase:
         if self.base is None:
             return False
         try:
+            # The pin that was saved beside the base's files.
             stored = storage.pin_in(storage.folder_of(self._directory.folder, self.base))
         except BaseError:
             stored = None
@@ -209,6 +213,7 @@ class JobBase:
             raise FetchFailed(LACKS)
         if (arrival := self.arrival) is not None and not arrival.is_whole:
             raise FetchFailed(COMING if arrival.is_coming else LACKS)
+        # Without an arrival, the base may still be on the disk from an earlier start.
         if arrival is None and not storage.is_whole(folder, base):
             raise FetchFailed(LACKS)
         run = local.progress.run
