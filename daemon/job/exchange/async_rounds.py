@@ -9,9 +9,9 @@ Idle peers get other weights (`idle_async`).
 Rules kept here:
 - as many exchanges are open at a time as fit into a round, but at least two. With one at a time,
   equally fast peers would stay in the same pairs;
-- the weight of an edge is 1 / (1 + the larger number of exchanges that one of its ends has open at
-  a time), so the deltas of a round never overshoot the average. Some jobs weight by records instead
-  (`_weight`);
+- a peer that has n exchanges open at a time proposes the weight 1 / (1 + n), and a pair uses the
+  smaller proposal. So the deltas of a round never overshoot the average. Some jobs weight by
+  records instead (`_weight`);
 - before its last round is complete, a peer waits for the exchanges that are open, and begins no new
   exchange. It goes on giving its last message, which slower peers mix in each of their rounds;
 - neighbours that speak an earlier protocol version mix this peer's newest message, and give their
@@ -87,7 +87,7 @@ class AsyncExchange:
             at_once=self._at_once,
         )
         self._older_pairs = OlderPairs(local, nursery, run=run, configured=configured)
-        self._lags = AsyncLags(local, setup.job)
+        self._lags = AsyncLags(local, setup.job)  # tracks which peers are idle
         # This peer's row of the mixing matrix, in the round of its newest message.
         self._row: Row = {}
         self._partners: tuple[str, ...] = ()  # the neighbours whose messages this peer mixes
@@ -96,7 +96,7 @@ class AsyncExchange:
         self._receivers: Collection[str] = ()  # the neighbours that mix this peer's message
         self._round_s = 0.0  # the duration of the last round's training, or of its idle wait
         self._is_ending = False  # true from the last round on: no new exchange begins
-        self.epoch = 0
+        self.epoch = 0  # a digest of the participating peers; 0 before the first round
 
     @property
     def lead(self) -> int:
@@ -196,7 +196,8 @@ class AsyncExchange:
         view = self._local.view
         finished = view.finished(own_state, linked)
         active = view.partners(own_state, linked - {*finished}, lead=math.inf)
-        # A neighbour that has done its rounds is still active while it waits for the merge.
+        # A neighbour that has done its rounds still reports an active state while it waits for the
+        # merge. Count it as finished.
         training = [peer for peer in active if view.round_of(peer) < self._job.training.rounds]
         self._finished = (*finished, *(peer for peer in active if peer not in training))
         self._partners = (*training, *self._finished)
@@ -232,9 +233,9 @@ class AsyncExchange:
     def _adjusted_for_idle(self, row: MixingRow) -> MixingRow:
         """Change the weights where this peer or a sender is idle."""
         if self._lags.is_idle and (newest := self._outbox.newest(UNFORGED)) is not None:
-            # `follow` replaces an idle peer's model by the mean of the senders' messages, if a
-            # sender has a smaller lag. It needs new weights, because an active peer may have
-            # proposed the weight 0 for its edge to this idle peer.
+            # If a sender has a smaller lag, `follow` returns a row that replaces this idle peer's
+            # model by the mean of the senders' messages. It gets this peer's own weights: the
+            # agreed ones may be 0, because an active peer may propose that for an idle partner.
             weights = {peer: self._weight(peer) for peer in row.weights}
             if followed := self._lags.follow(replace(row, weights=weights), newest.data):
                 return followed
@@ -279,6 +280,7 @@ class AsyncExchange:
         return bool(local.view.partners(local.train_state(), {peer}, lead=math.inf))
 
     def _at_once(self) -> int:
+        """Return how many exchanges may be open: as many of the fastest as fit into a round."""
         alone_s = self._edges.shortest_s()
         exchanges_per_round = self._round_s / alone_s if alone_s else MAX_OPEN
         return int(min(MAX_OPEN, max(MIN_OPEN, exchanges_per_round)))
@@ -306,8 +308,8 @@ class AsyncExchange:
                 peer,
                 *(others[: self._at_once() - 1] if graph_weight is None else others),
             ]
-            # The 0 stands for the records around the neighbour. They need not count here, because
-            # the neighbour proposes a weight too, and the smaller proposal wins.
+            # The 0 stands for the total records of the neighbour and its partners. They need not
+            # count here, because the neighbour proposes a weight too, and the smaller one wins.
             _, weights = sizes.weights(weighted_peers, self._row, {peer: 0.0})
             return min(1.0, weights[peer])
         return (

@@ -44,7 +44,7 @@ CHANGES = "changes"
 
 class Copies:
     """Serves the copy of this peer's model, and tracks the copies of its neighbours' models.
-    `WholeMessages` has the same methods."""
+    Jobs that send whole models use `WholeMessages` instead, which has the same methods."""
 
     def __init__(self, configured: Configured, take_model: TakeModel, outbox: Outbox) -> None:
         """`outbox` serves the model itself."""
@@ -52,8 +52,8 @@ class Copies:
         self._layout = configured.layout
         self._samples = configured.samples
         self._take_model = take_model
-        # A value of the copy takes 4 bytes. A whole copy is always larger than one round's changes,
-        # so a message's size tells which of the two it is.
+        # A whole copy has the size of one round's changes, plus 4 bytes for each value. So a
+        # message's size tells which of the two it is.
         self._changes_bytes = configured.message_bytes
         self._copy_bytes = 4 * configured.values + configured.message_bytes
         # By neighbour: the series and the round of the copy that the learner holds.
@@ -62,7 +62,7 @@ class Copies:
         self._lock = trio.Lock()
         # With `sparse`, the name that stands for the initial model in a request; otherwise ''.
         self._initial_name = configured.start
-        self.on_model_replaced()
+        self.on_model_replaced()  # begins the first series, and defines its attributes
         # Whether the current series starts from the initial model, which all peers have.
         self._is_from_start = bool(self._initial_name)
 
@@ -86,7 +86,7 @@ class Copies:
         has_earlier = self._newest_round > 0 or self._is_from_start
         if has_earlier and round == self._newest_round + 1 and not is_whole:
             self._changes[round] = message
-        else:
+        else:  # the message does not continue the series, so begin a new one
             self.on_model_replaced()
         self._newest_round = round
         self._copy = self._blob(message, round) if is_whole else None
@@ -139,7 +139,7 @@ class Copies:
             return self._copy
 
     def newest(self, peer: str) -> Blob | None:
-        """Return the whole copy after the newest round, or None if `take` has not fetched it."""
+        """Return the whole copy after the newest round, or None if it is only in the learner."""
         return self._copy
 
     def _round_held(self, stream: str) -> int | None:
@@ -183,6 +183,7 @@ class Copies:
         # to which the changes of any series may apply.
         if held_round == 0:
             held_series = series if self._initial_name else ""
+        # An offer that continues the held copy, and is smaller than a copy, has to be changes.
         if series == held_series and offer.size_bytes < self._copy_bytes:
             size_bytes = (offer.version - held_round) * self._changes_bytes
         check_fit(offer, f"{self._layout} {series}", size_bytes)

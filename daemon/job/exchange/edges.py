@@ -87,7 +87,7 @@ class Edge:
     peer_message: Buffer | None = None
     is_requested: bool = False  # whether the neighbour has requested `own_message`
     data_link: DataLink | None = None  # the connection that carried that request
-    # The agreed weight; None until the neighbour has received `own_message`.
+    # The agreed weight; None until the neighbour's `Have`. A one-way edge has it from the start.
     weight: float | None = None
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
 
@@ -203,6 +203,7 @@ class Edges:
         The neighbours in `one_way` only give their message. The mapping has the weight of each.
         """
         self._added.clear()
+        # Give up the exchanges that lack only an overdue `Have`.
         for edge in list(self._open.values()):
             if edge.peer_message and self._has_stalled(edge):
                 self._give_up(edge)
@@ -216,8 +217,8 @@ class Edges:
             self._nursery.start_soon(self._ask_in_order, peers_to_ask, one_way)
 
     def on_linked(self, peer: str) -> None:
-        """Continue an exchange over a new link. Both sides request the other's message again, and
-        get what is missing.
+        """Continue an exchange over a new link: expect the neighbour's request again, and repeat
+        the `Have` that it may have missed.
         """
         if (edge := self._open.get(peer)) is not None:
             edge.is_requested = False
@@ -270,7 +271,8 @@ class Edges:
         now = trio.current_time()
         if edge.peer_message is None:
             return now > edge.transfer.stalls_at()
-        # The neighbour's transfer should take no longer than this peer's.
+        # The neighbour's download should take no longer than this peer's. `progress_s` is the time
+        # at which this peer's last chunk arrived.
         return now > edge.transfer.progress_s + max(STALL_S, self.duration_s())
 
     # Messages and requests from neighbours.
@@ -292,6 +294,7 @@ class Edges:
         # this peer would ask itself.
         next_in_queue = self._queue[: max(1, self._at_once() - len(self._open))]
         is_next = peer in next_in_queue or peer not in self._queue
+        # Open an exchange if possible. Otherwise the request is served only if one is open already.
         if asks and not self.is_busy and self._is_free(peer) and is_next and self._accepts(peer):
             edge = self._open_with(peer)
             if edge is not None:

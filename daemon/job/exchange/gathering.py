@@ -80,7 +80,7 @@ class Gathering:
         return peer in self._slow or self._local.view.is_slow(peer)
 
     def mark_slow(self, peers: Collection[str], number: int) -> None:
-        """Mark connections that were too slow for another download in round `number`."""
+        """Mark the connections to these peers as slow, from round `number` on."""
         for peer in peers:
             self._slow.add(peer, number)
 
@@ -116,12 +116,12 @@ class Gathering:
     ) -> dict[str, Received]:
         """Return the messages of round `number` that arrive in time, by partner. Partners whose
         messages are missing are told so. `local_s` is the duration of this round's local training.
-        Paused partners are awaited only with `pauses`.
+        If `pauses` is given, the round also waits for partners whose owners have paused them.
         """
         try:
             await self._wait(number, partners, local_s, pauses)
         finally:
-            self._local.progress.waits.wait_for((), trio.current_time())
+            self._local.progress.waits.wait_for((), trio.current_time())  # clears the status
         received = {}
         for peer in partners:
             message = self._inbox.got(peer, number)
@@ -145,7 +145,7 @@ class Gathering:
             missing = [peer for peer in partners if not self._inbox.got(peer, number)]
             if not missing:
                 break
-            # The wait has a deadline only from the moment at which all missing partners could be
+            # The deadline is infinite until so few partners are missing that all of them could be
             # Byzantine, and delay on purpose.
             if self._max_byzantine and len(missing) <= self._max_byzantine:
                 others_arrived_at = min(others_arrived_at, now)
@@ -160,13 +160,14 @@ class Gathering:
                 for peer in missing
             )
             if not may_any_arrive:
+                # `pauses.wait` returns True if it has waited for a paused partner.
                 if pauses and await pauses.wait(partial(self._unannounced, missing, number)):
                     continue
                 break
             still_training = [
                 peer for peer in missing if self._local.view.may_announce(peer, self._run, number)
             ]
-            self._local.progress.waits.wait_for(still_training, now)
+            self._local.progress.waits.wait_for(still_training, now)  # only for the status
             # While a link is down, check sooner, because `max_lost_s` may be below CHECK_S.
             soon_s = max(MIN_CHECK_S, max_lost_s) if any(lost_s.values()) else CHECK_S
             with trio.move_on_at(min(deadline, now + min(CHECK_S, soon_s))):
@@ -191,9 +192,10 @@ class Gathering:
             return False
         if self._must_ignore(peer, number):
             return False
-        # The view knows whether the partner is still training. This class also checks for silence.
+        # The partner is still training. Wait for it unless it has fallen silent.
         if view.may_announce(peer, self._run, number):
             return self.may_announce(peer, number, began)
+        # Otherwise wait only for a download that goes on, and is fast enough.
         transfer = self._inbox.transfer(peer)
         return (
             view.offers(peer, number)

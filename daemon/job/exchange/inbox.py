@@ -135,7 +135,8 @@ class Gathered:
     exchanged: tuple[str, ...] = ()  # peers whose background exchanges were just added
     # The peers whose updates are in a secure sum, and so are not in `received`.
     summed: tuple[str, ...] = ()
-    # The wait for a paused partner or a sum group, which does not count as the round's time.
+    # The wait for a paused partner or a sum group, which does not count as the round's time. It has
+    # nothing to do with idle peers.
     idle_s: float = 0.0
     sits_out: bool = False  # true if this peer lacks the joint model, and so exchanges nothing
     # The plan of this exchange; None if it is the same as without a plan.
@@ -292,6 +293,7 @@ class Inbox:
             request.arrived_bytes = received
             incoming.begin(request).on_progress(received, size, trio.current_time())
 
+        # `_on_failed` and `cancel` end this loop, because they cancel the request's scope.
         with request.scope:
             while request.received is None and not request.scope.cancel_called:
                 ahead = not request.is_announced
@@ -302,9 +304,11 @@ class Inbox:
                 except FetchFailed as error:
                     if incoming.requests.get(version) is not request:  # cancelled just now
                         return
-                    # The failure is final unless the request was made ahead and nothing was unfit.
-                    # Such a request is made again: by this loop if the message has been announced
-                    # meanwhile, and otherwise by `pull`.
+                    # There are three cases:
+                    # - an unfit message, or a failed request for an announced one, is final;
+                    # - a request ahead is dropped if the message is still not announced. `pull`
+                    #   will make a new one;
+                    # - if the message was announced meanwhile, this loop requests it again.
                     if isinstance(error, Unfit) or not ahead:
                         self._on_failed(peer, version, error)
                     elif not request.is_announced:

@@ -1,6 +1,6 @@
 """Defines `Exchange`, through which a round sends its message and gets those of its partners.
 
-To add an exchange, write a class and list it in `round.modes`.
+To add an exchange, write a class and list it in `daemon.job.round.modes`.
 
 A round calls `before_training`, trains, and calls `average`. The exchange decides everything in
 between: what it offers, what it fetches and waits for, and in how many phases. It can send its own
@@ -9,8 +9,8 @@ commands to the learner between the phases.
 Every exchange keeps these rules:
 - it tells its neighbours about each round, by `Announce` or `LocalPeer.send_state`. Otherwise they
   take this peer to be behind, and it is no longer their partner;
-- it limits its own waiting, or says why it waits. While `average` runs, this peer reports that it
-  is working;
+- it limits its own waiting, or says why it waits. No other code notices that `average` hangs,
+  because this peer reports that it is working meanwhile;
 - `average` calls `mix` exactly once, because this completes the round in the learner.
 
 In plain gossip, each peer has its own model, and a round that does not count still trains that
@@ -75,6 +75,7 @@ class Trained:
     # Whether the run would end now. An exchange that can wait without a limit then gives up.
     is_run_over: Callable[[], bool] = lambda: False
     is_idle: bool = False  # True if the round has taken no training step (`learner.job.lags`)
+    # By how much this peer shortens its steps (`learner.job.damping`).
     scaling: Scaling = field(default_factory=Scaling)
 
 
@@ -169,7 +170,8 @@ class Exchange(Protocol):
     # peer. A peer that was away then takes the model of one neighbour and never keeps its own, and
     # the run needs no merge.
     is_all_or_nothing: ClassVar[bool]
-    # The kinds of message that this exchange sends. `state.gate` allows only these and `ANY_JOB`.
+    # The kinds of message that this exchange sends. `daemon.job.state.gate` allows only these, and
+    # those that every job may send.
     allowed_messages: ClassVar[AllowedMessages]
     epoch: int  # a digest of the participating peers, set by `before_training`
 

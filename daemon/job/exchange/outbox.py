@@ -2,9 +2,9 @@
 
 Rules kept here:
 - two rounds are kept, because neighbours in a sync job are at most one round apart. More are kept
-  if the mixing graph changes (`neighbours.tolerated_lead`). To save memory, a message is freed
-  earlier if all its receivers have confirmed it, and the oldest one if they have completed its
-  round;
+  if the mixing graph changes from round to round, because neighbours then drift further apart;
+- to save memory, a message is freed earlier if all its receivers have confirmed it
+  (`on_delivered`), or have completed its round (`release`);
 - a neighbour that requests a message ahead gets it only if this peer chooses it as a partner in
   that round;
 - the model, or the fragment of it that a peer requests, is copied from the learner at the request,
@@ -37,7 +37,7 @@ class TakeModel(Protocol):
         """Return the number of completed rounds, and the model as bytes, float32 [dimension].
 
         If `fragment` is above 0, return only that fragment. If `sent` is true, return the model as
-        the neighbours know it (see `messages.Snapshot`). Raises FetchFailed.
+        the neighbours know it from compressed changes. Raises FetchFailed.
         """
 
 
@@ -123,7 +123,7 @@ class Outbox:
         self._newest_round = NEWEST  # the newest round, even after its message has been freed
         self._lies: dict[int, dict[str, Blob]] = {}  # forged messages, by round and neighbour
         self._model: Blob | None = None
-        # The `moment` and the `fragment` for which `_newest_model` has made that copy.
+        # What `_model` is a copy of: (completed rounds, whether the run had ended), fragment.
         self._model_of = (0, False), 0
         # True if the newest message was freed, or no longer belongs to the model.
         self._is_outdated = False
@@ -169,6 +169,7 @@ class Outbox:
         """
         if want.stream == STREAM:
             return self._round(peer, want.version)
+        # A model is requested as "model", and a fragment of it as, for example, "model 2".
         name, _, fragment = want.stream.partition(" ")
         if name == MODEL and (not fragment or fragment.isdecimal()):
             return await self._newest_model(peer, (completed, has_ended), int(fragment or 0))

@@ -11,7 +11,8 @@ Rules kept here:
   digest is not known yet then, the note is sent after the steps;
 - only messages whose form fits are mixed. What a lost exchange leaves unsent is sent later;
 - a member that is out of step, as after a join, ends its turn with the others' next exchange. If it
-  lacks their joint model, it becomes an entrant;
+  lacks their joint model, it becomes an entrant, and fetches the *joint state*: that model with the
+  algorithm's history;
 - a round waits for every line of at least MIN_RATE, so a slow line does not reduce a member's
   weight in the average;
 - with a partner that plans nothing, such as an older release, all rounds run as without a plan.
@@ -101,9 +102,9 @@ class Planner:
         self.waited_s = 0.0  # for the partners' conditions and a joint state, in this turn
         self.pauses = Pauses(setup.local, setup.job.peers_needed)
         self._notes = PartnerNotes(setup.local, run=setup.run, rounds=setup.job.training.rounds)
-        self._history = History(configured.round)
+        self._history = History(configured.round)  # who has mixed with this peer, and who entered
         self._states = JointStates(setup, min_rate=MIN_RATE)
-        self._troubles = Troubles(setup.local)
+        self._troubles = Troubles(setup.local)  # warns of members that keep disturbing the plan
         self._times = OwnTimes()
         self._is_with_all = True  # false if only neighbours in the graph exchange
         self._own_conditions: Conditions | None = None  # as they were sent last
@@ -124,12 +125,12 @@ class Planner:
 
     @property
     def warning(self) -> Message:
-        """See `PlansTurns`."""
+        """Names the members that keep disturbing the plan."""
         return self._troubles.warning
 
     @property
     def joint_partners(self) -> tuple[str, ...]:
-        """See `PlansTurns`."""
+        """After `encode`: the linked members with which this peer makes the next joint model."""
         links = self._local.overlay.links
         return tuple(peer for peer in self.decision.partners or () if peer in links)
 
@@ -153,15 +154,16 @@ class Planner:
 
     @property
     def is_turn_begun(self) -> bool:
-        """See `PlansTurns`."""
+        """Whether a partner that has this peer's joint model has begun the next turn."""
         completed = self._local.progress.position.round
         notes = [self._notes.newest.get(peer) for peer in self._last_joint_partners]
         return any(note is not None and note.round - note.span == completed for note in notes)
 
     def doubts(self, peer: str) -> bool:
-        """See `PlansTurns`."""
+        """Whether a neighbour's report that it is far ahead is implausible."""
         # A member of the last exchange was in step with this peer and with the other partners. So
-        # it alone cannot be far ahead now.
+        # it alone cannot be far ahead now. `impossible` has the partners whose conditions name a
+        # round that they cannot be in.
         has_just_mixed = self._is_with_all and peer in self._mixed_with
         return peer in self._notes.impossible or (has_just_mixed and len(self._mixed_with) > 1)
 
@@ -220,7 +222,7 @@ class Planner:
             raise FetchFailed(f"this peer does not head for exchange {number}")
         if short(peer) not in own.partners or short(peer) in own.refused:
             raise FetchFailed(f"you are no partner in exchange {number}")
-        return await self._states.give(own.base, number)
+        return await self._states.give(own.base, number)  # `base` is the joint model's digest
 
     # The steps of a turn.
 
@@ -261,6 +263,8 @@ class Planner:
             turn = self._turn_of_others(number) or turn
         self.turn = replace(turn, span=max(1, min(turn.span, self._last_round - number + 1)))
         self.exchange_round = number + self.turn.span - 1
+        # Step 4: measure the lines if a plan has to be chosen, and send the conditions. Releases
+        # before DAMPING_SINCE cannot plan with this one.
         if (
             not self._job.plan.is_fixed
             and self._all_speak(DAMPING_SINCE)
@@ -271,8 +275,8 @@ class Planner:
             self._publish_conditions(self._reference_digest)
 
     def _has_holders(self) -> bool:
-        """Whether partners compress already. Their plan needs no probe of an entrant's lines, which
-        could cost more than the joint state."""
+        """Whether partners already send changes of a joint model. They have a plan then, so this
+        peer need not measure its lines, which could cost more than fetching the joint state."""
         forms = (form_in(self._local.view.newest_form(peer)) for peer in self._partners())
         return any(isinstance(form, ChangesOfJoint) for form in forms)
 
@@ -292,6 +296,7 @@ class Planner:
         """
         if not self.turn.is_planned:
             return message
+        # Step 1: decide from the conditions of this peer and its partners.
         began = trio.current_time()
         self._follows_plan = done.follows_plan
         self._times.on_steps(done, self.turn.span)
@@ -302,6 +307,8 @@ class Planner:
         decision = self._decide(await self._await_conditions())
         self.waited_s = trio.current_time() - began
 
+        # Step 2: prepare for that decision. A learner that cannot compress sends a whole message.
+        # An entrant that gets no joint state sits out, which means that it exchanges nothing.
         if decision.needs_kernels(is_with_all=self._is_with_all) and not await self._load_kernels():
             decision = decision.as_plain_gossip()
         me = self._local.overlay.my_id
@@ -311,6 +318,7 @@ class Planner:
         if agreement and decision.sits_out:  # stay in step with the holders
             await self._gathering.await_announcements(agreement.holders, self.exchange_round)
 
+        # Step 3: let the learner encode the message.
         is_last = self.exchange_round == self._last_round
         command = Encode(self.exchange_round, decision.form, decision.bits, is_last, me)
         encoded, message = await self._setup.learner.call(command, Encoded)
@@ -324,6 +332,7 @@ class Planner:
         began = trio.current_time()
         rates = self.rates.of(agreement.holders)
         holders = sorted(agreement.holders, key=lambda peer: (-rates.get(peer, 0.0), peer))
+        # The fraction of its own model that this peer keeps; 0 unless the network was split.
         share = self._history.own_share(holders, round=self._local.progress.position.round)
         command = TakeJointState(agreement.digest, share)
         try:
@@ -402,9 +411,12 @@ class Planner:
     def _publish_conditions(self, reference_digest: str) -> None:
         me = self._local.overlay.my_id
         partners = self._partners()
+        # `witness` has the longest time and the lowest rate of this peer's recent turns. Partners
+        # do not believe measurements beyond these limits, so times and rates are clipped to them.
         witness = self._times.witness(trio.current_time() - self._turn_began)
         times = self._times.within(witness)
         rates = self.rates.of(partners)
+        # The members that may not fetch the joint state in this exchange.
         refused = self._history.refused(is_last=self.exchange_round == self._last_round)
         self._own_conditions = Conditions(
             self._setup.run,
@@ -442,7 +454,7 @@ class Planner:
 
     async def _await_conditions(self) -> dict[str, Conditions]:
         """Wait for the partners' conditions, and return those to plan with. If a partner works
-        without a plan, this peer plans as if it were alone."""
+        without a plan, return only those of partners that are ahead."""
         local = self._local
         notes = self._notes
         began = trio.current_time()
@@ -467,7 +479,9 @@ class Planner:
                     for peer in self._without_note(partners)
                     if self._gathering.may_announce(peer, self.exchange_round, began)
                 ]
-                local.progress.waits.wait_for(awaited, trio.current_time())
+                local.progress.waits.wait_for(awaited, trio.current_time())  # only for the status
+                # Wait for partners that still train, and then for paused ones. `pauses.wait`
+                # returns False if there is none.
                 if awaited:
                     with trio.move_on_after(CHECK_S):
                         await local.changed()
@@ -476,7 +490,7 @@ class Planner:
                 ):
                     return later | self._notes_to_plan_with(partners)
         finally:
-            local.progress.waits.wait_for((), trio.current_time())
+            local.progress.waits.wait_for((), trio.current_time())  # clears the status
 
     def _without_note(self, peers: Collection[str]) -> list[str]:
         """Return the peers whose conditions for this exchange may still come."""

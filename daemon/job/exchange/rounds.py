@@ -88,7 +88,7 @@ class RoundExchange:
 
     lockstep: ClassVar[bool] = True
     is_all_or_nothing: ClassVar[bool] = False
-    # A plan adds `PLANNING`.
+    # A job with a plan may also send those of `line_rates.PLANNING`.
     allowed_messages: ClassVar[AllowedMessages] = (
         AllowedMessages((STREAM, MODEL, CHANGES, ASK), (Announce, Passed, Receipt, Have)) + MERGING
     )
@@ -113,9 +113,11 @@ class RoundExchange:
         self._announced: Announce | None = None
         self._announced_to: set[str] = set()
         self._receivers = Receivers()
-        self._lags = Lags(job)
+        self._lags = Lags(job)  # tracks this peer's lag, and changes the weights beside idle peers
         self._scales_steps = setup.scales_steps
-        self._scaling = damping.Scaling()  # as it is announced in this round
+        # By how much this peer shortens its steps, as it announces in this round. Partners agree on
+        # a common scaling from these announcements (`learner.job.damping`).
+        self._scaling = damping.Scaling()
         self._inbox = Inbox(
             local.overlay,
             setup.nursery,
@@ -175,6 +177,8 @@ class RoundExchange:
         match note:
             case Announce():
                 self._background.speeds.on_announced(peer, note.line_s)
+                # Fetch only the message for this peer's next exchange. With a plan, that may be
+                # several rounds ahead.
                 if note.round == max(completed + 1, self.planner.exchange_round):
                     self._pull(peer, note)
             case Passed():  # the neighbour did not mix this peer's message
@@ -222,11 +226,11 @@ class RoundExchange:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
-        if want.stream.startswith(PROBE):
+        if want.stream.startswith(PROBE):  # data with which the neighbour measures its line
             return self.planner.rates.provide(want.stream)
-        if want.stream == STATE:
+        if want.stream == STATE:  # the joint model, for an entrant
             return await self.planner.give_state(peer, want.version)
-        if want.stream in (ASK, ANSWER):
+        if want.stream in (ASK, ANSWER):  # a background exchange
             self._check_partner(peer, self._local.overlay.graph.learners())
             return await self._background.provide(peer, want.stream)
         if want.ahead:
@@ -311,9 +315,10 @@ class RoundExchange:
             gathered = Gathered()
         else:
             self._messages.put(number, trained.message)
-            if self._lags.own(number):
+            if self._lags.own(number):  # an idle peer must not run ahead of its neighbours
                 await keep_pace(self._local, trained, self.lead)
             gathered = await self._exchange(number, trained.local_s)
+        # Step 2: complete what the learner needs for the mixing, and record the transfers' rates.
         row = self._weigh(number, gathered.row, trained.message.message)
         scalings = {
             peer: _scaling_in(self._local.view.announced(peer, number)) for peer in row.weights
@@ -336,13 +341,13 @@ class RoundExchange:
                 planner.rates.add(
                     peer, len(message.vectors), transfer.duration_s(trio.current_time())
                 )
-        # Step 2: let the learner mix the messages into its model.
+        # Step 3: let the learner mix the messages into its model.
         averaged = await mix(gathered, counts=not trained.is_cut_off)
         self._messages.on_mixed(
             gathered.received, averaged.mixed.rejected, self._local.overlay.links
         )
         planner.on_mixed(averaged.mixed, trained, gathered.received)
-        # Step 3: free the received messages, unless the round will be repeated.
+        # Step 4: free the received messages, unless the round will be repeated.
         if averaged.counts:
             self._local.bytes_received += self._inbox.finish(number)
         return averaged
@@ -363,8 +368,9 @@ class RoundExchange:
     # Internals.
 
     def _check_partner(self, peer: str, partners: Collection[str]) -> None:
-        """Raise FetchFailed if a message would give the mean gradient to a peer that does not mix
-        it. Other algorithms refuse no request, because early releases ask without an announcement.
+        """With `scaffold`, raise FetchFailed unless `peer` is among `partners`, because the message
+        contains this peer's mean gradient. Other algorithms refuse no request, because early
+        releases ask without an announcement.
         """
         if self._job.algorithm.name == SCAFFOLD and peer not in partners:
             raise FetchFailed("this message has a mean gradient, and is only for its partners")
@@ -393,7 +399,7 @@ class RoundExchange:
         local training before."""
         # Step 1: choose the partners, and announce the message.
         row, partners, receivers = self._find_partners(number)
-        # Keep the numbers of records that are announced now, even if new numbers arrive meanwhile.
+        # `local.sizes` may be replaced during the wait. Step 4 must use the sizes announced here.
         sizes = self._local.sizes
         weighs_by_records = weighs_records(self._job)
         self._announce(number, receivers, sizes.around(partners, row) if weighs_by_records else 0.0)
@@ -412,8 +418,9 @@ class RoundExchange:
         # round, so that the run does not end before any background exchange is complete.
         self._send_receipts(number, received)
         await self._background.keep_pace(began - local_s)
-        # Measure this peer's line only where a slow line can be skipped. Along one-way edges,
-        # senders do not hear that a line is slow. And a job with a plan waits for each line.
+        # Measure this peer's line only if rounds could then go on without waiting for it. They
+        # cannot along one-way edges, whose senders do not hear that a line is slow. Nor can they in
+        # a job with a plan, which waits for each line.
         is_two_way = partners == receivers
         has_plan = self._gathering.waits_for_all is not None
         if is_two_way and not has_plan:
@@ -457,8 +464,11 @@ class RoundExchange:
         return None if is_compressed else self._messages.newest(peer)
 
     def _check_offer(self, stream: str, offer: Offer) -> None:
-        """Raise Unfit if an offered message cannot be used. Compressed changes can have any size up
-        to a limit, and only the announcement tells a message's form."""
+        """Raise Unfit if an offered message cannot be used.
+
+        An offer does not tell whether its message is compressed. So if it may be, any size up to a
+        limit passes, and `_must_ignore` later checks the size of a whole message.
+        """
         max_bytes = self._configured.message_bytes + MAX_EXTRA_BYTES
         if self.planner.may_compress and offer.size_bytes <= max_bytes:
             check_fit(offer, self._configured.layout, offer.size_bytes)
@@ -504,9 +514,9 @@ class RoundExchange:
         own_state = self._local.train_state()
         row, receivers = row_and_receivers(overlay.graph, number)
         linked = overlay.links.keys()
-        # A neighbour that is just one round too far behind does not notice that, and so does not
-        # catch up. If this peer kept leaving it out, the two could stay apart for ever. So the view
-        # takes back a neighbour that was left out last time, if it still chooses this peer.
+        # `view.partners` takes back a neighbour that was `left_out` last time, if that neighbour
+        # still chooses this peer. Otherwise the two could stay apart for ever: a neighbour that is
+        # just one round too far behind does not notice that, and so does not catch up.
         left_out = [
             peer
             for peer, notes in self._last_notes.items()
@@ -590,7 +600,7 @@ class RoundExchange:
         overlay = self._local.overlay
         view = self._local.view
         messages = self._messages
-        # The members of a joint model, or the neighbours in the graph, which counts rounds from 0.
+        # Ask the plan's partners, or else the graph's. `graph.mixing` counts rounds from 0.
         for peer in self.planner.decision.partners or overlay.graph.mixing(
             overlay.my_id, number - 1
         ):
@@ -608,7 +618,7 @@ class RoundExchange:
     def _must_ignore(self, peer: str, number: int) -> bool:
         """Whether a partner's message cannot be mixed in round `number`, or will not come."""
         view = self._local.view
-        # The algorithm keeps a sum over all peers, and the partner's sum is over other peers.
+        # The algorithm keeps a sum over all peers, and the partner's sum is of another epoch.
         if self._configured.keeps_sum and view.epoch(peer, number) not in (None, self.epoch):
             return True
         if (note := view.announced(peer, number)) is None:

@@ -90,13 +90,15 @@ class SlowExchanges:
         if not self._job.exchanges_over_rounds:
             raise FetchFailed("this job has no exchanges over several rounds")
         if not self.edges.is_busy:
-            await self._messages.take()
+            await self._messages.take()  # with copies, gets the whole copy from the learner
         return self.edges.provide(peer, stream)
 
     # The steps of a round.
 
     def judge_own_line(self, number: int) -> None:
-        """Decide whether this peer's own line makes all connections slow in round `number`."""
+        """Decide whether this peer's own line makes all connections slow in round `number`. It does
+        if the line is measured as slow, and some connection already counts as slow.
+        """
         is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
         self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
         # This round will wait for no partner, so do not use the line for the round's messages.
@@ -131,9 +133,10 @@ class SlowExchanges:
 
     def measure(self, local_s: float) -> None:
         """Measure this peer's line by the last transfer from each partner."""
-        # Without a measurement, the line never counts as slow. That is intended in three cases.
-        # With copies, messages differ in size. A user's own algorithm may support only the weight
-        # 1/2. And on a graph that changes each round, partners change before an exchange ends.
+        # In three cases the line is not measured, so that it never counts as slow:
+        # - with copies, because their messages differ in size;
+        # - with a user's own algorithm, which may support only the weight 1/2;
+        # - on a graph that changes each round, where partners change before an exchange ends.
         is_plain = not self._job.gossip.sends_changes and not is_code_reference(
             self._job.algorithm.name
         )
@@ -186,7 +189,9 @@ class SlowExchanges:
         return 1.0 if len(self._partners) == 1 else exchanged.weight
 
     def _on_completed(self, exchanged: Exchanged) -> None:
-        """Check by a completed exchange whether its connection is fast enough for a round again."""
+        """Record a completed exchange. Its connection stops being slow if, at that speed, a round's
+        message would arrive in time.
+        """
         round = self._local.progress.position.round + 1
         duration_s = self._messages.on_exchanged(exchanged, round, len(self._local.view.states()))
         if exchanged.peer not in self._local.overlay.links:
@@ -196,6 +201,7 @@ class SlowExchanges:
 
     @property
     def _are_several_slow(self) -> bool:
+        """Whether at least two lines are slow, among this peer's and its partners'."""
         slow_count = self.speeds.count_slow(self._partners)
         if self._slow.is_own_slow:
             slow_count += 1
