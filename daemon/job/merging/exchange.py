@@ -63,7 +63,7 @@ class Step:
     - `differs`: true if such a partner is not known to have the same model. It may be missing from
       `models`, because a partner that is ahead sends nothing.
     - `records`: the weight by training records (`MergeStep.records`) of each partner whose model
-      was exchanged or was equal.
+      was exchanged, or has the same sketch.
     - `digests`: the digests of the `models` that differ from this peer's only by rounding.
     """
 
@@ -198,7 +198,7 @@ class MergeExchange:
         with trio.move_on_after(limit_s):
             async with trio.open_nursery() as nursery:
                 while awaited := [peer for peer in row() if not self._is_done(peer, began)]:
-                    waits.wait_for(awaited, trio.current_time())
+                    waits.wait_for(awaited, trio.current_time())  # only for the status
                     for peer in row().keys() - asked:
                         if self._offers_step(peer, step) and not self._is_equal(peer):
                             asked.add(peer)
@@ -206,7 +206,7 @@ class MergeExchange:
                     with trio.move_on_after(CHECK_S):
                         await self._local.changed()
                 nursery.cancel_scope.cancel()
-        waits.wait_for((), trio.current_time())
+        waits.wait_for((), trio.current_time())  # clears the status
         # Later steps do not wait for a partner that has timed out, until it sends a new offer.
         for peer in row():
             self._partners[peer].is_absent |= not self._is_done(peer, began)
@@ -216,9 +216,9 @@ class MergeExchange:
 
     def _result(self, step: int, row: Callable[[], Row]) -> Step:
         """Collect what a step has brought from the partners that `row` returns."""
+        active = [peer for peer in row() if self._takes_part(peer)]
         # A model counts only if the partner has also fetched this peer's model, so that both sides
         # average the same pair.
-        active = [peer for peer in row() if self._takes_part(peer)]
         models = {peer: self._take(peer) for peer in row() if self._is_exchanged(peer)}
         offers = {
             peer: offered
@@ -256,7 +256,9 @@ class MergeExchange:
         return partner.received_step == own_offer.step and partner.fetched_step >= own_offer.step
 
     def _is_done(self, peer: str, began: float) -> bool:
-        """Whether there is nothing to wait for with a partner of this step."""
+        """Whether there is nothing to wait for with a partner of this step, which started at
+        `began`. This also marks a partner as absent if it has had no link for too long.
+        """
         partner = self._partners[peer]
         own_offer = self._own_offer
         view = self._local.view
@@ -270,7 +272,7 @@ class MergeExchange:
         if peer not in self._local.overlay.links or view.state(peer) is None:
             partner.is_absent |= trio.current_time() > began + LINK_S
             return partner.is_absent
-        # The partner is still training or fetching.
+        # Wait for a partner that is still training or fetching.
         return not self._takes_part(peer)
 
     def _takes_part(self, peer: str) -> bool:
@@ -284,6 +286,9 @@ class MergeExchange:
         return offered is not None and offered.step == step
 
     def _is_equal(self, peer: str) -> bool:
+        """Whether a neighbour's newest offer has this peer's sketch, and also its digest if both
+        have one.
+        """
         own_offer = self._own_offer
         offered = self._local.view.merging(peer)
         if own_offer is None or offered is None or not self._has_same_sketch(offered):
@@ -303,8 +308,8 @@ class MergeExchange:
         return max(abs(value - own_value) for value, own_value in pairs) < self._equal
 
     def compare(self, peers: Iterable[str]) -> tuple[list[str], list[str]]:
-        """Split the `peers` that have merged into two lists: the peers with this peer's model, and
-        the peers with a different model.
+        """Split the `peers` that have sent an offer into two lists: the peers with this peer's
+        model, and the peers with a different model.
         """
         merged = [peer for peer in peers if self._local.view.merging(peer) is not None]
         equal = [peer for peer in merged if self._is_equal(peer)]

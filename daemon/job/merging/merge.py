@@ -135,7 +135,7 @@ class MergeAtEnd:
         merged: MergeState = {"models": 0, "equal": False}  # shown in the job's status
         local.progress.results.merged = merged
         findings = await self._run_steps(skipped_steps, merged, before_step)
-        # A peer that came too late has met no partner with the same model.
+        # If no partner had the same model, this peer may have come too late for the merge.
         has_equal_partner = findings.has_equal_partner
         if not has_equal_partner:
             has_equal_partner = await self._take_result(start_from, one_model)
@@ -198,7 +198,9 @@ class MergeAtEnd:
 
     @property
     def _graph(self) -> Topology:
-        """The graph of the merge, without the members that say that they do not take part."""
+        """The graph of the merge, without the members that say that they do not take part. It is
+        built anew whenever these change.
+        """
         local = self._local
         overlay = self._local.overlay
         # A robust merge builds no graph for exact averaging, and so gets the job's normal graph.
@@ -267,8 +269,8 @@ class MergeAtEnd:
         return self._graph.row(self._local.overlay.my_id, self._graph_index(step))
 
     async def _average(self, step: int, outcome: Step) -> float | None:
-        """Average this peer's model with the models that a step has brought, if any. Returns the
-        distance between the models.
+        """Average this peer's model with the models that a step has brought. Without any, this only
+        ends the step in the learner. Returns the distance between the models.
         """
         models = outcome.models
         weights = self._weights(step, outcome)
@@ -285,8 +287,7 @@ class MergeAtEnd:
         # Called only to average the masses, which must happen in every step.
         self._weights(step, outcome)
         peer = min(outcome.digests, key=outcome.digests.__getitem__)
-        # The arguments of `Merge` are the step, the own weight, the others' weights, and their ids.
-        if outcome.digests[peer] > own_digest:
+        if outcome.digests[peer] > own_digest:  # end the step without a change
             await self._learner.call(Merge(step, 1.0, (), ()), Merged)
             return
         command = Merge(step, 0.0, (1.0,), (peer,), takes=True)
@@ -323,8 +324,9 @@ class MergeAtEnd:
         """Take the model of the neighbours that have already finished, if their sketches show that
         it differs. Returns whether this peer has their model afterwards.
 
-        This is the fallback for models that cannot be compared by their hashes: if values are sent
-        rounded, or with earlier releases. Otherwise it returns False, and `OneModel.settle` acts.
+        If a finished neighbour's model can be compared by its hash, this does nothing and returns
+        False, because `OneModel.settle` repairs the model then. Hashes cannot be compared if values
+        are sent rounded, or with earlier releases.
         """
         local = self._local
         number = self._local.progress.position.round
@@ -334,7 +336,7 @@ class MergeAtEnd:
         equal, differing = self.exchange.compare(finished)
         if self._is_exact and differing:
             is_taken = await start_from(differing) is not None
-            # Take only their model, and keep this peer's round number.
+            # `start_from` may have changed the round number too. Restore this peer's own.
             self._counter.jump_to(number)
             return is_taken
         return self._is_exact and bool(equal)

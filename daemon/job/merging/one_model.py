@@ -2,7 +2,8 @@
 
 A crash, a stall or a cut network can split the merge, and a peer can miss it. So each peer posts
 the hash of its model (`daemon.job.posting.final_models`), and waits for those of the others. If
-they differ, one model prevails. A peer with another model takes that one from a donor.
+they differ, one model prevails. A peer with another model is *outvoted*, and takes the prevailing
+one from a donor.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ class OneModel:
     def __init__(
         self, setup: Setup, exchange: Exchange, models: FinalModels, start_from: StartFrom
     ) -> None:
-        """`start_from` replaces this peer's model by the model of some donors
-        (`Bootstrapper.take_final`).
+        """`start_from` replaces this peer's model by the model of some donors, and returns None if
+        no model has arrived (`Bootstrapper.take_final`).
         """
         self.repeats = 0  # the rounds that this peer has repeated alone before its end
         # False if the job's settings leave the peers with different models on purpose.
@@ -57,11 +58,11 @@ class OneModel:
         tally = self._local.contribution.tally
         # The rounds are this peer's vote for its model. An imported model (`is_replaced`) has none.
         rounds = 0 if tally is None or tally.is_replaced else tally.rounds + self.repeats
-        unmixed_rounds = 0
+        unmixed_rounds = 0  # how many rounds mixed with no other peer
         if tally is not None and rounds:
             unmixed_rounds = tally.unmixed_rounds + self.repeats
-            # `position.earlier` is 0 if this run goes on with the round numbers of the runs that it
-            # continues. Their unmixed rounds are then among this run's rounds.
+            # This run may continue earlier runs. If it goes on with their round numbers
+            # (`position.earlier` is 0), their rounds are its own, so add their unmixed ones.
             if not self._local.progress.position.earlier:
                 unmixed_rounds += tally.earlier_unmixed_rounds
         self._models.post_model(hashed, rounds, unmixed_rounds=unmixed_rounds)
@@ -78,7 +79,9 @@ class OneModel:
         return self.is_expected and peer in self._models.posted()
 
     async def settle(self) -> None:
-        """Wait a limited time until the members of the merge have one model."""
+        """Post this peer's hash, and wait a limited time until the members of the merge have one
+        model. If this peer is outvoted, take the prevailing model meanwhile.
+        """
         if not self.is_expected:
             return
         local = self._local
@@ -89,6 +92,8 @@ class OneModel:
         while trio.current_time() < until:
             if self._is_due():
                 await self.take()
+            # Wait for members that still merge, for the next try of a donor, or for outvoted
+            # neighbours.
             elif self._models.merging() or self._donors() or self._will_others_follow():
                 await self._until_news(until)
             else:
@@ -142,8 +147,8 @@ class OneModel:
     def _keeps_model(self) -> bool:
         """Whether this peer's final model must not be replaced.
 
-        That holds for an imported model, for a model that a study has evaluated, and for a model
-        that this peer has trained without others.
+        Once the run has ended here, that holds for an imported model, for a model that a study has
+        evaluated, and for a model that this peer has trained without others.
         """
         tally = self._local.contribution.tally
         if tally is None:
