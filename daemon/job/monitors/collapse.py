@@ -72,8 +72,8 @@ MIN_EXPLODED = 1.0
 # A drop is reported when the last good value is this many rounds old. So a few bad batches are not
 # reported, and a script that evaluates seldom need not evaluate twice.
 MIN_ROUNDS = 3
-# A regrouping explains a drop within this many values if it is a return after a short absence. Any
-# other regrouping does so within RECENT values.
+# After a regrouping, a drop within the next RECENT values is blamed on it. If the regrouping is
+# only a return after a short absence, that holds for this many values.
 AFTER_ABSENCE = 2
 MAX_METRICS = 100  # overflow rule: a script's further names are not watched
 
@@ -100,7 +100,7 @@ class Series:
         self.good_round = 0  # the round of the last value that was not a drop
         self.suspected: MetricDrop | None = None
         self.regrouped_round = 0  # the round of the last regrouping
-        self.explained_values = 0  # within how many values that explains a drop
+        self.explained_values = 0  # a drop within this many values after it is blamed on it
 
     def add(self, number: int, value: float, *, is_score: bool | None, records: float) -> None:
         """Add the value of round `number`, and check it for a drop.
@@ -168,13 +168,13 @@ class Series:
         drop = MetricDrop(self._name, number, level, value, limit)
         # It is a drop. Now decide whether a recent regrouping explains it.
         values_since = sum(round >= self.regrouped_round for round in self._rounds)
-        # A late joiner's first losses are those of its own data, and may be far below the joint
-        # model's. So they are no measure for an explosion.
+        # A peer that joined late needs MIN_VALUES before it can see an explosion. Its first losses
+        # are those of its own data, and may be far below the joint model's.
         knows_scale = self._first_round <= 1 or len(self._recent) >= MIN_VALUES
         is_explosion = knows_scale and self._explodes(value)
         if values_since >= self.explained_values or is_explosion:
             return drop
-        if self._name == TRAINING_LOSS:
+        if self._name == TRAINING_LOSS:  # the rise only shows other data, so begin a new level
             self.forget_recent()
             return None
         return replace(drop, regrouped_round=self.regrouped_round)
@@ -240,7 +240,7 @@ class Collapse:
         self._drops = {drop.name: drop for drop in drops if drop.round > data_since}
         self._series: dict[str, Series] = {}
         self._evaluated = {ACCURACY, LOSS}  # the names of metrics on held-out records
-        self._records = 0.0  # the number of held-out records; 0 while it is unknown
+        self._records = 0.0  # the number of held-out groups of records; 0 while it is unknown
         # The number of partners in each of the last rounds.
         self._partners: deque[int] = deque(maxlen=RECENT // 2)
         self._last_round = 0
@@ -294,11 +294,13 @@ class Collapse:
     def _has_regrouped(self, result: RoundResult) -> bool:
         if not has_steady_partners(self._job) or not self._partners or result.neighbours is None:
             return False
+        # This peer has missed rounds of its partners. A result covers `span` rounds.
         has_jumped = result.neighbours > 0 and result.round - result.span > self._last_round
         return has_jumped or result.neighbours != self._partners[-1]
 
     def _verdict(self) -> Verdict:
         is_explained = all(drop.regrouped_round for drop in self.drops)
+        # At most one of the two kinds has a warning. NO_MESSAGE ends the other.
         warnings = dict.fromkeys((COLLAPSED, REGROUPED), NO_MESSAGE)
         warnings[REGROUPED if is_explained else COLLAPSED] = collapse_warning(self.drops)
         return Verdict(warnings)

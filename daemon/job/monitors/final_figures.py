@@ -1,6 +1,7 @@
 """Enters a script's run into the stored table of runs (`run_table`), with its final figures.
 
-A run has one row, even if it continues over several versions. Its `Outcome` says how it ended.
+A run has one row, even if it continues over several versions. Its `Outcome` says how it ended, and
+is stored under the row's first version.
 
 Rules kept here:
 - the figures are stored without an await, before the script is told that the run has ended. So the
@@ -97,6 +98,7 @@ class FinalFigures:
         row = self._row or self._enter()
         if read_outcome(table, row) is not None:
             return
+        # `last` has the model's metrics as the owner sees them.
         final_evaluation = evaluation.last if evaluation is not None else {}
         last_round = evaluation.round if evaluation is not None else self._round
         # These figures belong to the final model. Any other figure may be older, and
@@ -127,7 +129,7 @@ class FinalFigures:
             return
         # `model_sha256` is the model on which the figures were measured, and is set only once. If
         # the model differs now, the figures are of an earlier model. If it is the same, as after a
-        # restart, show the stored figures again.
+        # restart, put the stored figures into the job's status again.
         if not outcome.model_sha256:
             outcome.model_sha256 = hashed.sha256
         elif outcome.model_sha256 != hashed.sha256:
@@ -135,7 +137,7 @@ class FinalFigures:
         elif local.progress.run == self._run:
             show_final(local.progress.results, outcome.last)
         # In contrast, `final_sha256` and the fields beside it follow the run's final model if that
-        # changes, but not to a model that the owner has imported.
+        # changes, but not to a model that the owner has imported (`is_replaced`).
         tally = local.contribution.tally
         if tally is None or not tally.is_replaced:
             is_saved_before = outcome.is_saved and outcome.final_sha256 == hashed.sha256
@@ -146,11 +148,14 @@ class FinalFigures:
         local.run_table.put({outcome_key(self._row.versions[0]): encoded(outcome)})
 
     def _enter(self) -> Row:
-        """Find this run's row, or add one."""
+        """Find this run's row, or add one. If a round was newly trained, also delete the run's
+        stored outcome.
+        """
         store = self._local.run_table
         rows = read_rows(store)
         row = row_of(rows, self._run)
-        # This version has no row yet. It joins the last row of the same run, if there is one.
+        # This version has no row yet. It may continue an earlier version of the same run, and then
+        # joins that row.
         if row is None:
             row = last_row_like(rows, self._job)
             # A finished run that is trained again, as by `gossipctl job repeat`, is another run.

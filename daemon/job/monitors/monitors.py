@@ -93,7 +93,7 @@ class Monitors:
         """Apply a monitor's verdict, and report each warning that begins."""
         self.stop |= verdict.stop
         for kind, reason in verdict.warnings.items():
-            if not reason:
+            if not reason:  # an empty message ends the warning of this kind
                 self.end_warning(kind)
                 continue
             # A replayed round causes no second event.
@@ -123,6 +123,7 @@ class Monitors:
         if scores is not None:
             local.remember({STORED: json.dumps([model_key, asdict(scores)])})
             return scores
+        # The store has [model_key, scores]. The default, [null], matches no model.
         stored_model, *stored_scores = json.loads(local.store.get(STORED, "[null]"))
         return Scores(**stored_scores[0]) if stored_model == model_key else None
 
@@ -176,10 +177,11 @@ class Monitors:
         self._local.report("train.warning", {"kind": kind, "round": number, "reason": str(reason)})
 
     def _show(self) -> None:
-        """Copy the warnings into `Progress.health`, the most important first, and store a
-        collapse."""
+        """Copy the monitors' findings into `Progress.health`, with the most important warning
+        first. Also store the drops of metrics, so that a collapse is known after a restart."""
         progress = self._local.progress
         progress.health.worse = self._warnings.get(WORSE, NO_MESSAGE)
+        # How the model compares with the constant answer.
         progress.health.own_standing = self._constant.standing
         progress.health.own_shortfall = self._constant.shortfall
         if progress.health.drops != self._collapse.drops:

@@ -67,8 +67,10 @@ class Pace:
         connection or its local training is slow.
         """
         self._count_alone(result)
-        if result.is_restored:  # the times of the neighbours and the exchanges are not stored
-            if result.exchanged:  # that exchange took all rounds since the previous exchange
+        # A round that is replayed after a restart has no times, so only being alone is checked.
+        if result.is_restored:
+            # A background exchange has ended. Assume that it began when the previous one ended.
+            if result.exchanged:
                 self._exchange_rounds = max(self._exchange_rounds, self._rounds_between)
             return Verdict({ALONE: self._alone_reason(result) if self.is_alone else NO_MESSAGE})
         local_s = result.local_s or 0.0
@@ -104,8 +106,8 @@ class Pace:
 
     @property
     def _remedy_prefix(self) -> str:
-        """The beginning of a remedy. Only the leader can change the job, so other owners read that
-        the leader is told."""
+        """The words before a suggested setting. Only the leader can change the job, so the other
+        owners read that the leader gets this advice."""
         return (
             f"{self.leader_name}, who submitted the job, is told to use"
             if self.leader_name
@@ -158,7 +160,7 @@ class Pace:
 
     def _line_reason(self, result: RoundResult) -> Message:
         """Word a warning if the connections to most neighbours are too slow for a round."""
-        slow = result.slow or 0
+        slow = result.slow or 0  # the number of slow connections
         neighbours = result.neighbours or 0
         exchange_s = result.exchange_s
         if not slow or 2 * slow <= neighbours:
@@ -194,7 +196,9 @@ class Pace:
             remedy = "a longer training.round_s: one step or validation of this script takes longer"
         elif job.training.round_s:  # a single step takes longer than a round
             remedy = "a longer training.round_s, or a smaller training.batch_size"
-        elif allows_clock(job) and may_have_plan(job):  # a plan would lengthen short rounds again
+        # The job could have rounds by the clock. Fewer steps would not help, because a plan would
+        # lengthen short rounds again.
+        elif allows_clock(job) and may_have_plan(job):
             remedy = "training.round_s, or a smaller model"
         elif allows_clock(job):
             remedy = "fewer training.local_steps, a smaller model, or training.round_s"
