@@ -62,8 +62,8 @@ class Dispatcher:
     def follow(self, kind: str, data: dict[str, Any]) -> None:
         """Act on an event of a member or a link."""
         if kind == "member.revoked":  # it may have submitted the job, or given an order
-            self._spreader.check_author()
-            self._orders.obey()
+            self._spreader.check_author()  # voids the job if its leader is no longer accepted
+            self._orders.obey()  # applies the orders that are valid now
         if "peer" not in data:
             return
         if kind == "link.down":
@@ -148,7 +148,9 @@ class Dispatcher:
         if not isinstance(note, Announce):
             return True
         self._check_round(note)
-        if view.skips_planned_round(peer, note):  # this peer would jump to that round
+        # The neighbour has planned an earlier exchange, and now skips it. Refuse the note, or this
+        # peer would jump to the announced round.
+        if view.skips_planned_round(peer, note):
             self._local.trust.refuse(
                 peer, WRONG_ROUND, f"round {note.round} is announced too early"
             )
@@ -176,7 +178,8 @@ class Dispatcher:
         local = self._local
         was_outside = local.is_outside  # whether this peer is none of the sites
         while True:
-            local.closed_group.limit_graph()
+            local.closed_group.limit_graph()  # only the sites are in the mixing graph
+            # These members were refused messages, and may get them now.
             admitted = local.gate.newly_admitted()
             for peer in admitted & local.overlay.links.keys():
                 self.linked(peer)

@@ -169,8 +169,8 @@ def status_of(
         return obstacle
     if pause:
         return Status(State.PAUSED, Message(pause))
-    # A failure is shown until the next learner starts. One that may recur stays until that learner
-    # makes progress, or else a series of restarts would hide it.
+    # A failure is shown until the next learner has an activity. One that may recur stays during
+    # that learner's first activity too, or else a series of restarts would hide it.
     if failure is not None and (activity is None or (failure.may_recur and activity.is_first)):
         return failure.status
     if activity is not None:

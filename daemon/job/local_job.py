@@ -111,7 +111,7 @@ class LocalJob:
         self.checkpoint_reader = trio.Lock()  # one process at a time reads a stored run
         # Keeps a resubmitted copy of the job from overtaking a newer job.
         self._submitting = trio.Lock()
-        # How the job, its column descriptions and the orders get here.
+        # How the job, its attachments (column descriptions and code) and the orders get here.
         self.attachments = Attachments(local, config.data_dir)
         self.notices = Notices(local, self.id)
         authors = Authors(config.learner.jobs_from, local.overlay, self.id)
@@ -303,8 +303,8 @@ class LocalJob:
 
         - `is_repeat`: the owner repeats the job on purpose.
         - `script`: given if this peer's script submits its fit of the template.
-        - `copy_of`: the run of which `job` is a copy. The copy is rejected if another run has
-          replaced that run.
+        - `copy_of`: the id of the version of which `job` is a copy. The copy is rejected if that
+          version is no longer the current one.
         """
         async with self._submitting:
             # Step 1: read the saved runs that the job might continue.
@@ -320,11 +320,12 @@ class LocalJob:
             job = with_wire(job, self.spreader.wire_for(job).wire)
             job, choice = self.defaults.choose(job, runs, script)
             current = self.posted
-            # Step 3: keep the current run if a script's fit changes nothing, or if it comes after
-            # that run has trained. This does not apply if `run_finder` has told the script to
-            # replace the current run.
+            # Step 3: ignore a script's fit, and keep the current run, in two cases: the fit changes
+            # nothing, or the run has already trained. But if `run_finder` has told the script to
+            # replace that run, go on.
             if script is not None and current and current.run != self.run_finder.replaced_run:
-                if current.job == job:  # only announce the choices, with the length unchanged
+                if current.job == job:
+                    # Announce the new `Choice`, but keep the run length that was announced before.
                     length = (self.defaults.current() or choice).length
                     self.defaults.announce(current, replace(choice, length=length))
                     return current
@@ -397,8 +398,9 @@ class LocalJob:
             self.withdrawals.begin(kind)
         finally:
             self.spreader.end_approval()
-            # The withdrawal's notice would reveal a restore too. But the mark travels in the first
-            # job, whose notices the neighbours return before those of any added job.
+            # After a restore, the neighbours return this peer's notices, and the withdrawal's
+            # notice would reveal the restore too. But the mark does so sooner, because it is in the
+            # first job, whose notices return before those of any added job.
             self.local.timeline.mark()
             self.local.report("job.withdrawn", {"run": self.run, "withdrawal": kind})
             await self._supervisor.end_learner(f"this peer's owner has {kind}")
@@ -406,6 +408,7 @@ class LocalJob:
     def on_set_back(self) -> None:
         """Stop at once and ask the owner again, because this peer was restored from a snapshot."""
         is_first_job = not self.id
+        # With `waits`, the job needs a new approval, whatever the settings say.
         self.spreader.forget_decisions(waits=is_first_job or self._has_learner)
         self.withdrawals.cancel_requests()
         self.extension.on_set_back()
@@ -473,10 +476,10 @@ class LocalJob:
 
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
-        # The columns' description is part of the job, which every member passes on.
+        # Attachments are part of the job, which every member passes on, even after a withdrawal.
         if want.stream == COLUMNS:
             return await self._provide(peer, want)
-        with self.withdrawals.serving():
+        with self.withdrawals.serving():  # raises FetchFailed if the owner withdraws
             await self._await_greeting(peer)
             return await self._provide(peer, want)
 
@@ -487,7 +490,7 @@ class LocalJob:
         with trio.move_on_after(GREETING_S):
             while peer not in self.local.greeted_by:
                 await self.local.changed()
-        self.local.greeted_by.add(peer)
+        self.local.greeted_by.add(peer)  # after a timeout, do not wait again
 
     async def _provide(self, peer: str, want: Want) -> Blob:
         """Check that the neighbour may have the blob, get it, and record it for the owner, who can
@@ -496,6 +499,7 @@ class LocalJob:
             raise FetchFailed("this peer's owner has blocked you")
         if not self.local.gate.may_fetch(peer, want.stream):
             raise FetchFailed("the study is closed, and only its sites exchange anything")
+        # The gate passes only the streams that the current run allows. Say why it has refused.
         if not self.local.gate.passes_blob(want.scope, want.stream):
             if self._supervisor.current is None:
                 raise FetchFailed("no learner is running")
@@ -503,7 +507,7 @@ class LocalJob:
                 raise FetchFailed("another job is running here")
             raise FetchFailed(f"there is no stream {want.stream[:20]!r} in this job")
         # Three kinds of blob need no learner: the study's statistics, the model of an earlier run
-        # of a script, and the columns' description.
+        # of a script, and attachments.
         if want.stream in self.extension.streams:
             return await self.extension.provide(peer, want)
         if want.stream.partition(" ")[0] == EARLIER:
@@ -521,7 +525,7 @@ class LocalJob:
         blob = await run.provide(peer, want)
         holds_trained_model = want.stream not in ANY_JOB.streams
         if run.run == self.run and holds_trained_model:
-            self.provenance.on_model_leaves()
+            self.provenance.on_model_leaves()  # sends this peer's statement before its model
         is_joint_model = want.stream == "model" and run.exchange.is_all_or_nothing
         self.local.record_blob(peer, run.run, "joint" if is_joint_model else want.stream, blob)
         # The algorithm SCAFFOLD also sends a mean gradient, which the owner sees as its own entry.
