@@ -160,7 +160,9 @@ class Catalogue:
         self._lock = trio.Lock()  # one change of terms at a time
 
     def member_names(self, *, with_relays: bool = False, ids: Iterable[str] = ()) -> MemberNames:
-        """Return the table that resolves a user's name for a member; see `Sites.names`."""
+        """Return the table that finds the member that a user's word means. It has the former
+        members too.
+        """
         table = self._overlay.table
         members = table.members() if with_relays else []
         relays = [member for member in members if member.entry.peer_id in table.relays]
@@ -179,6 +181,7 @@ class Catalogue:
         return first + [added.job for added in self._added.values() if _is_shown(added.job)]
 
     def _average_policy(self) -> Policy:
+        """Return what limits `average`: the owner's settings, and the names of closed studies."""
         closed = [job.name for job in self.shown() if job.local.closed_group.is_closed]
         return Policy(self.first.config, closed)
 
@@ -202,7 +205,7 @@ class Catalogue:
         for job_id, terms in stored.items():
             added = self._added[job_id] = self._open(job_id, Terms(**terms))
             await added.job.restore()
-            added.job.spreader.check_author()
+            added.job.spreader.check_author()  # voids the job if its leader is no longer accepted
 
     async def run(self) -> None:
         """Run the jobs, until cancelled."""
@@ -210,8 +213,8 @@ class Catalogue:
             self._nursery.start_soon(self._work, self.first)
             for job_id, added in self._added.items():
                 if added.job.config.learner.enabled and not added.job.is_trained:
-                    # The owner has joined the job, but no notice under this peer's id says so: it
-                    # has changed its key. So announce it again.
+                    # The owner has joined the job, but no notice under this peer's id says so,
+                    # because the peer has changed its key. So announce again that it trains.
                     self._participation.announce(job_id, JobEntry())
                 self._nursery.start_soon(self._run, added)
             for task in (
@@ -286,7 +289,7 @@ class Catalogue:
             if added.job.is_removed:
                 self._participation.announce(job_id, None)
             group = added.peer.group
-            group.follow()
+            group.follow()  # requests the links
             linked_partners = set(filter(group.is_trained_with, group.links))
             for peer in linked_partners - added.met:
                 added.job.dispatcher.linked(peer)
@@ -357,7 +360,8 @@ class Catalogue:
             await before.ended.wait()
             self._places.want(job.id, None)  # the old job no longer needs a time slice
             await self._begin(added)
-        # With this mark, a restore of a snapshot from before the owner left is detected.
+        # Restoring an older snapshot of the data directory would undo the leaving. The mark lets
+        # this peer detect such a restore.
         if not terms.joined:
             self.snapshots.mark()
         return added.job
@@ -505,8 +509,9 @@ def has_revoked_leader(job: LocalJob) -> bool:
 def _is_shown(job: LocalJob) -> bool:
     """Whether an added job is listed.
 
-    A job whose leader was revoked stays listed. The orders of a revoked member no longer count, so
-    `is_removed` ignores its order to remove the job. But that job must not return to the list.
+    A job is *void* if this peer no longer accepts its leader, and is then not listed. But if the
+    reason is a revocation, the job stays listed unless it was removed. `is_removed` ignores the
+    orders of revoked members, so their order to remove the job is checked separately.
     """
     if job.posted is None:
         return False

@@ -8,9 +8,8 @@ Rules kept here:
   backup;
 - the newest KEPT events of each kind are kept, so that a thousand rounds do not remove the one
   crash among them;
-- a reader with a cursor gets every later event, or else a `gap` in place of the lost ones. That
-  holds for polls and subscriptions alike. The log keeps only a cursor for each subscriber, and
-  never waits for a slow subscriber, which may therefore get a gap too.
+- a reader with a cursor above 0 gets every later event, or else an event of the kind `gap` in place
+  of the lost ones. The log never waits for a slow subscriber, which may therefore get a gap too.
 """
 
 from __future__ import annotations
@@ -116,7 +115,7 @@ class EventLog:
         """Return the event log of an added job.
 
         It exists as long as the job or a subscriber refers to it. So a subscription goes on when
-        the job is opened again.
+        the job is built anew, as after the owner has joined it.
         """
         return self._of_jobs.setdefault(job, EventLog(self._clock, job=job))
 
