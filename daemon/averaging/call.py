@@ -125,7 +125,7 @@ class Call:
         elif self.mean is not None and peer in self.mean.weights:
             data = await trio.to_thread.run_sync(b"".join, self.mean.parts)
             # A blob's field `layout` has the group's digest here, which `_fetch_mean` checks.
-            blob = Blob(1, self._mean_group, 0, data)
+            blob = Blob(version=1, layout=self._mean_group, weight=0, data=data)
         else:
             raise FetchFailed("you are in no mean of this peer with that key")
         if self._local.trust.blocks(peer):

@@ -182,7 +182,7 @@ class Callers:
             """
             return len(self.others()) + 1 >= request.min_peers or bool(self._differences)
 
-        def is_closed() -> bool:
+        def expects_no_more() -> bool:
             """Whether waiting for further callers is useless: another caller has already stopped
             waiting (it has sent its public key), or no expected member is missing.
             """
@@ -211,7 +211,7 @@ class Callers:
         while True:
             await self.until(lambda: has_ended() or is_quorum())
             with at_most(request.grace_s):
-                await self.until(lambda: has_ended() or is_closed() or not is_quorum())
+                await self.until(lambda: has_ended() or expects_no_more() or not is_quorum())
             if has_ended() or is_quorum():
                 break
         # Step 2: if the shortcut has succeeded, the group is chosen. Otherwise give it up.
@@ -262,7 +262,14 @@ class Callers:
         self._approved = replace(self._approved, members=frozenset(group))
         new_events: list[events.Event] = [events.Approved(self._approved), events.TakesPart(True)]
         for peer, offer in offers.items():
-            terms = GroupTerms(self._run, offer.session, group, group, (), offer.smallest)
+            terms = GroupTerms(
+                self._run,
+                offer.session,
+                hears=group,
+                approved=group,
+                sit_out=(),
+                smallest=offer.smallest,
+            )
             standing = SumState(self._run, Joint(), ready=offer.ready, ids_digest=offer.group)
             new_events += [events.Received(peer, terms), events.Received(peer, standing)]
             self._admitted_by[peer] = offer.peers
