@@ -390,8 +390,8 @@ def _anchor_folder(file_settings: Settings, changed: set[str], last_folder: str)
     the file now names other data and these can be found from the working directory.
     """
     source = file_settings.get(SOURCE)
-    is_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)
-    return _working_directory() if is_here or not last_folder else last_folder
+    is_new_and_here = SOURCE in changed and isinstance(source, str) and not missing_path(source)
+    return _working_directory() if is_new_and_here or not last_folder else last_folder
 
 
 def _absolute(settings: Settings, folder: str) -> Settings:
