@@ -251,7 +251,12 @@ class AsyncExchange:
         for peer in self._local.overlay.links:
             pair = MIX if peer in self._partners else NOTHING
             announced = Announce(
-                self._run, number, pair, len(self._partners), self.epoch, lag=self._lags.own
+                self._run,
+                number,
+                pair,
+                degree=len(self._partners),
+                epoch=self.epoch,
+                lag=self._lags.own,
             )
             self._local.send(peer, announced)
         if self._is_ending:

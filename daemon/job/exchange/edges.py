@@ -387,12 +387,12 @@ class Edges:
         self._transfers[peer] = edge.transfer
         self._completed[peer] = Exchanged(
             peer,
-            edge.own_message.data,
-            peer_message,
-            edge.weight,
-            duration_s,
-            offer,
-            edge.own_message.version,
+            own_message=edge.own_message.data,
+            peer_message=peer_message,
+            weight=edge.weight,
+            duration_s=duration_s,
+            offer=offer,
+            sent=edge.own_message.version,
         )
         self._last_exchange[peer] = 1 + max(self._last_exchange.values(), default=0)
         del self._open[peer]
@@ -405,7 +405,7 @@ class Edges:
         # begun to send its own message in a two-way exchange (whose weight is still None).
         has_begun_to_send = edge.transfer.fraction > 0
         if edge.is_requested or (has_begun_to_send and edge.weight is None):
-            self._local.send(edge.peer, Have(self._run, 0, over=True))
+            self._local.send(edge.peer, Have(self._run, round=0, over=True))
         self._end(edge)
 
     def _end(self, edge: Edge) -> None:

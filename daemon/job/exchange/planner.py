@@ -320,7 +320,7 @@ class Planner:
 
         # Step 3: let the learner encode the message.
         is_last = self.exchange_round == self._last_round
-        command = Encode(self.exchange_round, decision.form, decision.bits, is_last, me)
+        command = Encode(self.exchange_round, decision.form, decision.bits, is_last, sender=me)
         encoded, message = await self._setup.learner.call(command, Encoded)
         self.decision = replace(decision, form=encoded.form)  # the form that was really encoded
         self._encode_s = encoded.seconds
@@ -419,19 +419,19 @@ class Planner:
         # The members that may not fetch the joint state in this exchange.
         refused = self._history.refused(is_last=self.exchange_round == self._last_round)
         self._own_conditions = Conditions(
-            self._setup.run,
-            self.exchange_round,
-            self.turn.span,
-            self.turn.overlap,
-            reference_digest,
-            group_digest([me, *self._training_within(math.inf)]),
-            times.steps_s,
-            times.work_s,
-            {short(peer): max(rate, witness.min_rate) for peer, rate in rates.items()},
-            self._follows_plan,
-            {short(peer): name for peer, name in self._copy_names.items()},
-            self.decision.wants_copies,
-            times.whole_work_s,
+            run=self._setup.run,
+            round=self.exchange_round,
+            span=self.turn.span,
+            overlap=self.turn.overlap,
+            base=reference_digest,
+            group=group_digest([me, *self._training_within(math.inf)]),
+            steps_s=times.steps_s,
+            work_s=times.work_s,
+            rates={short(peer): max(rate, witness.min_rate) for peer, rate in rates.items()},
+            follows_plan=self._follows_plan,
+            copies={short(peer): name for peer, name in self._copy_names.items()},
+            wants_copies=self.decision.wants_copies,
+            whole_work_s=times.whole_work_s,
             lacks_kernels=self._has_kernels is False,
             partners=tuple(map(short, partners)),
             refused=tuple(map(short, sorted(refused | self._notes.impossible))),
@@ -462,7 +462,7 @@ class Planner:
             while True:
                 partners = self._partners()
                 # A partner that is ahead always counts, because this peer may have to catch up.
-                later = {
+                notes_ahead = {
                     peer: notes.newest[peer]
                     for peer in partners
                     if notes.exchange_of(peer) > self.exchange_round
@@ -473,7 +473,7 @@ class Planner:
                     for peer in partners
                 )
                 if is_unplanned or not self._all_speak(DAMPING_SINCE):
-                    return later
+                    return notes_ahead
                 awaited = [
                     peer
                     for peer in self._without_note(partners)
@@ -488,7 +488,7 @@ class Planner:
                 elif not await self.pauses.wait(
                     partial(self._without_note, self._last_joint_partners)
                 ):
-                    return later | self._notes_to_plan_with(partners)
+                    return notes_ahead | self._notes_to_plan_with(partners)
         finally:
             local.progress.waits.wait_for((), trio.current_time())  # clears the status
 

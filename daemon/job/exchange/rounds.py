@@ -556,16 +556,16 @@ class RoundExchange:
                 self._run,
                 number,
                 pair,
-                degree,
-                self.epoch,
-                around,
-                line_s,
-                lag,
-                text_of(self.planner.decision.form),
-                self._scaling.kind,
-                self._scaling.damping,
-                self._scaling.rate_share,
-                self._scaling.distance,
+                degree=degree,
+                epoch=self.epoch,
+                around=around,
+                line_s=line_s,
+                lag=lag,
+                form=text_of(self.planner.decision.form),
+                optimizer=self._scaling.kind,
+                damping=self._scaling.damping,
+                rate_share=self._scaling.rate_share,
+                distance=self._scaling.distance,
             )
 
         self._announced = note_of(NOTHING)
@@ -601,9 +601,10 @@ class RoundExchange:
         view = self._local.view
         messages = self._messages
         # Ask the plan's partners, or else the graph's. `graph.mixing` counts rounds from 0.
-        for peer in self.planner.decision.partners or overlay.graph.mixing(
+        candidates = self.planner.decision.partners or overlay.graph.mixing(
             overlay.my_id, number - 1
-        ):
+        )
+        for peer in candidates:
             stream = (
                 messages.stream_after(peer, number - 1) if peer in mixing else messages.stream(peer)
             )

@@ -99,8 +99,10 @@ class SlowExchanges:
         """Decide whether this peer's own line makes all connections slow in round `number`. It does
         if the line is measured as slow, and some connection already counts as slow.
         """
-        is_left_out = self._slow.is_own_slow or any(map(self._gathering.is_slow, self._partners))
-        self._slow.is_own_slow = is_left_out and self.speeds.is_slow(self.speeds.own_s)
+        is_any_connection_slow = self._slow.is_own_slow or any(
+            map(self._gathering.is_slow, self._partners)
+        )
+        self._slow.is_own_slow = is_any_connection_slow and self.speeds.is_slow(self.speeds.own_s)
         # This round will wait for no partner, so do not use the line for the round's messages.
         if self._slow.is_own_slow:
             for peer in self._inbox.peers():
