@@ -184,8 +184,11 @@ class MergeExchange:
         - `limit_s`: after this time, missing partners are left out.
         - `records`: this peer's weight, sent as `MergeStep.records`.
         """
-        self._blob = Blob(step, self._layout, 0, outgoing.message)
-        self._lies = {peer: Blob(step, self._layout, 0, lie) for peer, lie in outgoing.lies.items()}
+        self._blob = Blob(step, self._layout, weight=0, data=outgoing.message)
+        self._lies = {
+            peer: Blob(step, self._layout, weight=0, data=lie)
+            for peer, lie in outgoing.lies.items()
+        }
         self._own_offer = MergeStep(self._run, step, model.sketch, records, model.digest)
         for peer in self._local.overlay.links:
             self._partners[peer].offered = self._local.view.merging(peer)

@@ -288,9 +288,9 @@ class MergeAtEnd:
         self._weights(step, outcome)
         peer = min(outcome.digests, key=outcome.digests.__getitem__)
         if outcome.digests[peer] > own_digest:  # end the step without a change
-            await self._learner.call(Merge(step, 1.0, (), ()), Merged)
+            await self._learner.call(Merge(step, own_weight=1.0, weights=(), senders=()), Merged)
             return
-        command = Merge(step, 0.0, (1.0,), (peer,), takes=True)
+        command = Merge(step, own_weight=0.0, weights=(1.0,), senders=(peer,), takes=True)
         merged, _ = await self._learner.call(command, Merged, [outcome.models[peer]])
         if merged.rejected:
             self._local.trust.refuse(peer, NOT_FINITE, "in the merge")
