@@ -160,7 +160,7 @@ class FinalFigures:
             row = last_row_like(rows, self._job)
             # A finished run that is trained again, as by `gossipctl job repeat`, is another run.
             if row is None or (self._has_trained and read_outcome(store, row) is not None):
-                row = Row([], identity_of(self._job.experiment))
+                row = Row(versions=[], identity=identity_of(self._job.experiment))
                 rows.append(row)
             row.versions.append(self._run)
         values = {TABLE: encoded(rows), job_key(self._run): self._job.to_json()}
