@@ -24,7 +24,7 @@ from daemon.job.exchange.mixing_graph import topology_of
 from daemon.job.life import State, Status
 from daemon.job.monitors.absences import watch_absences
 from daemon.job.monitors.early_end import EarlyEnd
-from daemon.job.posting.attachments import STREAM as COLUMNS
+from daemon.job.posting.attachments import STREAM as ATTACHMENTS
 from daemon.job.posting.attachments import Attachments
 from daemon.job.posting.authors import Authors
 from daemon.job.posting.board import JobBoard, JobRejected
@@ -477,7 +477,7 @@ class LocalJob:
     async def provide(self, peer: str, want: Want) -> Blob:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         # Attachments are part of the job, which every member passes on, even after a withdrawal.
-        if want.stream == COLUMNS:
+        if want.stream == ATTACHMENTS:
             return await self._provide(peer, want)
         with self.withdrawals.serving():  # raises FetchFailed if the owner withdraws
             await self._await_greeting(peer)
@@ -516,7 +516,7 @@ class LocalJob:
             version, blob = await self.missed_runs.provide(want)
             self.local.record_blob(peer, version, EARLIER, blob)
             return blob
-        if want.stream == COLUMNS:
+        if want.stream == ATTACHMENTS:
             blob = await self.attachments.provide(want)
             self.local.record_blob(peer, self.local.progress.run, want.stream, blob)
             return blob
