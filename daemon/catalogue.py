@@ -144,9 +144,9 @@ class Catalogue:
             start_learner(config),
             self._places,
             self.bases,
-            self._application.extend,
-            self._live_protocols,
-            lambda: self.versions.older,
+            make_extension=self._application.extend,
+            protocols=self._live_protocols,
+            older=lambda: self.versions.older,
         )
         self.notices = self.first.notices
         self.versions = MemberVersions(self._local, self.notices, self._touch)
@@ -261,10 +261,10 @@ class Catalogue:
             start_learner,
             self._places,
             self.bases,
-            self._application.extend,
-            self._live_protocols,
-            lambda: self.versions.older,
-            self._local,
+            make_extension=self._application.extend,
+            protocols=self._live_protocols,
+            older=lambda: self.versions.older,
+            first=self._local,
         )
         return _Added(local_job, peer, terms)
 
@@ -347,7 +347,7 @@ class Catalogue:
         """
         if job is self.first:
             await self._take_part_in_first(terms.joined)
-            await job.stop(not terms.joined)
+            await job.stop(stopped=not terms.joined)
             return job
         async with self._lock:
             # The old `LocalJob` ends before the new one starts, so that they never run together.
@@ -370,8 +370,8 @@ class Catalogue:
         """Start a job's learner again, also after this peer has left the first job. Raises
         StoreFailed."""
         if job is self.first:
-            await self._take_part_in_first(True)
-        await job.stop(False)
+            await self._take_part_in_first(joined=True)
+        await job.stop(stopped=False)
 
     async def _take_part_in_first(self, joined: bool) -> None:
         """Join or leave the first job. Store the choice, and put it into the member entry."""
