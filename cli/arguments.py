@@ -20,7 +20,8 @@ SHELLS = ("bash", "zsh", "fish")  # the shells for which argcomplete can complet
 # The limit for standard input: twice the limit of an API request. The input may be a whole mail
 # that contains a ticket, and a mail may have pictures.
 MAX_INPUT_BYTES = 8 << 20
-# Both programs have the command `data`, with different actions.
+# Both programs have the command `data`, with different actions. This maps an action that was given
+# to the wrong program to the right command.
 MISPLACED = {
     "gossipctl data check": "gossipd data check",
     "gossipd data share": "gossipctl data share",
@@ -57,15 +58,16 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
 
     program_of: dict[str, str] = {}  # for each command, the program that has it
     if program in PROGRAMS:
+        # "lab" is missing from GOSSIPD, because `cli.gossipd` declares it itself.
         names = {"gossipd": [*command_names(GOSSIPD), "lab"], "gossipctl": command_names(GOSSIPCTL)}
         for other in PROGRAMS:
             program_of |= dict.fromkeys(names[other], other)
-        declared = names[program]  # the parser may know only the typed commands
+        declared = names[program]  # the parser may have loaded only some of its commands
     program_of |= dict.fromkeys(declared, program)
     place = words.index(word) if word in words else 0
     later = words[place + 1 :]
-    # In `gossipd --name alice start`, argparse takes "alice" for the command. Suggest the same
-    # words with the real command in front.
+    # In `gossipd --name alice start`, argparse takes "alice" for the command. Suggest
+    # `gossipd start --name alice`: the real command and what follows it, then what came before it.
     is_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
     if is_value and (command := next((other for other in later if other in program_of), None)):
         meant = [program_of[command], *later[later.index(command) :]]

@@ -71,6 +71,7 @@ def import_model(target: Target, path: Path) -> ImportedModel:
         where = _address(target, "/model", {"name": str(path)})
         headers = {"Content-Type": "application/octet-stream", "Content-Length": str(size)}
         with request(target, "PUT", where, _pieces(file, size, path), headers) as response:
+            # `also` lets that status pass, so that `result_of` raises the method's own error.
             return cast("ImportedModel", result_of(text_of(target, response, also=METHOD_REFUSED)))
 
 
@@ -83,8 +84,9 @@ def gather_models(target: Target, folder: Path, **params: Any) -> Any:
             return call(target, "model.gather", {"folder": str(folder), **params})
     with write_errors(folder):
         _unpack(target, "/models", params, folder)
-        # `reach` lists what the job's code may use in its sandbox. It may write to the folder of
-        # the models, which has a different path here than at the daemon.
+        # The archive's about.json describes how to evaluate the models. If the job brings code,
+        # `reach` lists what that code may use in its sandbox. It may write to the folder of the
+        # models, so replace the daemon's path of that folder by the one here.
         about = json.loads((folder / "about.json").read_text(encoding="utf-8"))
         if about["reach"] is not None:
             _check_code_may_run(target)
@@ -94,7 +96,8 @@ def gather_models(target: Target, folder: Path, **params: Any) -> Any:
 
 
 def _check_code_may_run(target: Target) -> None:
-    """Raise ControlError if code that was approved for another machine would run unconfined."""
+    """Raise ControlError if the daemon is reached by a URL, and this machine has no sandbox. The
+    job's code was approved for the daemon's machine, and would run unconfined here."""
     from learner.sandbox.confinement import HAS_SANDBOX  # imported here: few commands need it
 
     if target.url and not HAS_SANDBOX:
@@ -149,6 +152,7 @@ def _address(target: Target, path: str, params: dict[str, Any]) -> str:
     """Build the URL path for the target's job, with a method's parameters as the query."""
     texts = {key: v if isinstance(v, str) else json.dumps(v) for key, v in params.items()}
     query = urlencode(texts, errors="backslashreplace")
+    # `target.path` is "/rpc", or "/rpc/JOB" if a job is named.
     return path + target.path.removeprefix("/rpc") + (f"?{query}" if query else "")
 
 
@@ -165,7 +169,8 @@ class _Body:
         """Read at most `size` bytes; b'' at the end."""
         with connection_errors(self._target):
             piece = self._response.read(size)
-            if not piece and self._response.length:  # http.client ignores an early end
+            # http.client ignores an early end. Its `length` is the number of bytes still expected.
+            if not piece and self._response.length:
                 raise ConnectionError(f"{self._response.length} bytes of the model are missing")
         return piece
 
