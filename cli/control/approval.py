@@ -102,8 +102,8 @@ def approve(target: Target, arguments: Arguments) -> None:
     if flags.members:
         answer = _with_members(answer, flags.members)
 
-    # Each further run of an experiment is a new version, so --later is useful there even if this
-    # run is approved already.
+    # Only a job that belongs to an experiment has a number above 0. Each further run of it is a new
+    # version, so --later is useful there even if this run is approved already.
     extends_approval = flags.later and bool(answer["job"].get("experiment", {}).get("number"))
     if not (waits_for_owner(answer) or flags.least_records or extends_approval):
         _say_nothing_to_approve(target, answer, flags, arguments)
@@ -111,6 +111,7 @@ def approve(target: Target, arguments: Arguments) -> None:
 
     params = _get_consent(target, answer, flags)
     success_text = _success_text(answer, lowers_threshold="least_records" in params)
+    # The question would have warned that later versions may have added records.
     if flags.later and flags.skips_question and (growth := on_growth(answer)):
         print(f"ATTENTION: This also approves later versions. {growth}", file=sys.stderr)
     present(
@@ -143,7 +144,7 @@ def _say_nothing_to_approve(
 
 
 def _get_consent(target: Target, answer: ShownJob, flags: _Flags) -> dict[str, Any]:
-    """Get the owner's consent, from the flags or by a question, and return the parameters of
+    """Get the owner's consent, from --code, --yes or a question, and return the parameters of
     `job.approve`. Raises ControlError if there is no consent.
     """
     if flags.skips_question and (change := answer.get("data_change")):
@@ -204,7 +205,7 @@ def with_further_change(target: Target, approved: ShownJob) -> ShownJob | None:
     """Return a new answer of `job.show` if the owner's data have changed again while the owner was
     approving, so that another approval is needed. Otherwise return None.
     """
-    if not has_key(approved, "data_change"):
+    if not has_key(approved, "data_change"):  # an older daemon
         return None
     answer = call(target, "job.show")
     return answer if answer["job"] is not None and answer.get("data_change") else None
@@ -227,8 +228,8 @@ def _with_members(answer: ShownJob, chosen: str) -> ShownJob:
         raise ControlError(USAGE, "--members is for jobs with privacy.secure_aggregation")
     selected = {member["peer"]: member for member in sums["members"] if member["self"]}
     shown = {member["peer"]: member for member in sums["members"]}
-    # Names suffice here: the daemon shows a site's name only for the member that is certified for
-    # that site.
+    # A user may also name a site, but the sites need not be looked up: the daemon gives a member
+    # the name of a site only if it is certified for that site.
     known = MemberNames(KnownMember(peer, member["name"]) for peer, member in shown.items())
     for word in map(str.strip, chosen.split(",")):
         try:
@@ -298,7 +299,7 @@ def question(target: Target, answer: ShownJob, *, is_full: bool = False) -> str:
         return f"{pairs(_secure_sum_lines(printable_answer(answer['sums'])))}\n\n{MEMBERS}"
     text = _approval_text(target, answer, is_full=is_full)
     if brought := answer.get("code"):
-        _text_of(brought)  # called only for its error
+        _text_of(brought)  # raises if the code has not arrived yet
         text = f"{printable_lines(code_to_read(brought))}\n\n{text}"
     if growth := on_growth(answer):
         text += f"\n\nYou can also approve later versions. {growth}"
@@ -331,5 +332,6 @@ def _secure_sum_lines(sums: SecureSums | None) -> list[tuple[str, str]]:
     """Return table lines that say what secure aggregation hides, and among which members."""
     if not sums:
         return []
-    # "whom" names the members that count now, and "question" those that will after an approval.
+    # `secure_sums` prints "whom", the members that count now. Replace that by "question", which
+    # names those that will count after the approval.
     return secure_sums(sums | {"whom": sums["question"]})

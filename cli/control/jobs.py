@@ -1,7 +1,8 @@
 """The commands `gossipctl job` and `gossipctl data`.
 
-With `data share` and `data agree`, the owners agree on one scale for each numeric column. The
-figures that an owner shares are the rounded scales of its own data.
+The owners agree on one scale for each numeric column in two steps. With `data share`, each owner
+sends the rounded scales of its own data, which the API calls `figures`. `data agree` pools them,
+and submits the job again with the result.
 """
 
 from __future__ import annotations
@@ -142,13 +143,14 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
         return "there is no job yet; submit one with: gossipctl job submit job.toml"
     author = f", submitted by {answer['author'][:SHORT]}" if answer["author"] else ""
     lines = [f"# version {answer['version']}, digest {answer['digest']}{author}"]
+    # "unapproved" and "refused" are reasons in words, or ''.
     if answer.get("withdrawal"):
         lines.append(f"# NOT TRAINED HERE: {answer['unapproved']}")
     elif answer.get("unapproved"):
         lines.append(f"# WAITS FOR YOU: {answer['unapproved']}; gossipctl job approve")
     if answer["refused"]:
         lines.append(f"# NOT TRAINED HERE: {answer['refused']}")
-    if fallback := answer.get("fallback"):
+    if fallback := answer.get("fallback"):  # why gossipd has not chosen its default algorithm
         lines.append(f"# {fallback}")
     if brought := answer.get("code"):
         lines.append(f"# BRINGS CODE, {brought['file']}; read it with: gossipctl job code")
@@ -157,6 +159,7 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
     top_level = {k: v for k, v in answer["job"].items() if not isinstance(v, dict)}
     lines += [f"{key} = {toml_value(value)}" for key, value in top_level.items()]
     for name, section in answer["job"].items():
+        # A job that has a plan, although [plan] has only its defaults, has left it to gossipd.
         if name == "plan" and answer.get("has_plan") and section == asdict(PlanSettings()):
             lines += ["", "# The job leaves its plan to gossipd, as with plan.auto = true."]
         elif isinstance(section, dict):
@@ -167,7 +170,8 @@ def job(answer: ShownJob | NoJob, chosen: str = "") -> str:
 def _share(target: Target, arguments: Arguments) -> None:
     scales_answer = call(target, "data.figures")
     if not scales_answer["figures"]:
-        least = scales_answer.get("least", 200)  # the limit of older daemons
+        # The fewest rows from which a scale is shared. Older daemons do not say it, and need 200.
+        least = scales_answer.get("least", 200)
         message = f"no column has numbers in {least} rows (or groups) or more; nothing is sent"
         raise ControlError(REFUSED, message)
     who_gets_them = "Pooled, they go into the job, which also members outside a closed study get."

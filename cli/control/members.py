@@ -65,6 +65,7 @@ def _members(target: Target, arguments: Arguments) -> None:
 
 def _topology(target: Target, arguments: Arguments) -> None:
     def ask() -> Topology:
+        # With '', the daemon gives the mixing graph, or the overlay if no peer trains.
         graph = "overlay" if arguments.links else ""
         return call(target, "overlay.topology", {"graph": graph, "round": arguments.round})
 
@@ -92,7 +93,7 @@ def members(answer: list[ListedMember]) -> str:
         for member in answer
     ]
     shown = table(("PEER", "NAME", "STATE", "LINK", "TRAINS", "ROLE", "CERTIFIED"), rows)
-    # "left_out" has the reason why a member does not train.
+    # "left_out" has the reason why a member does not train, which `about` puts into a sentence.
     reasons = [about(m["name"], m["left_out"]) for m in answer if m.get("left_out")]
     if expired := [member for member in answer if member.get("expired")]:
         reasons.append(OWN_WAY_BACK if any(member["self"] for member in expired) else WAY_BACK)
@@ -171,6 +172,7 @@ def topology(answer: Topology) -> str:
     ]
     if answer["graph"] == "mixing" and (robust := answer["robust"]) is not None:
         lines.append(("liars", _tolerance(robust)))
+    # If the graph changes from round to round, add the spectral gap per round of a whole period.
     if answer["period"] > 1:
         lines += [
             ("round", f"{answer['round']} (the graphs repeat after {answer['period']})"),
@@ -184,7 +186,7 @@ def topology(answer: Topology) -> str:
     if answer["self_weight"] is not None:
         rows.append(("", "(this peer)", number(answer["self_weight"])))
     head: tuple[str, ...] = ("MIXES IN", "NAME", "WEIGHT")
-    if answer["graph"] == "overlay":  # these links have no weights
+    if answer["graph"] == "overlay":  # drop the weights, and this peer's own row
         rows = [(peer, name) for peer, name, _ in rows if peer]
         head = ("LINK TO", "NAME")
     shown = pairs(lines)

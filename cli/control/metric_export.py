@@ -67,7 +67,7 @@ class History:
         """The run's hyperparameters: its config, the job's settings that differ between runs, and
         its number and name. Empty unless the run is of a training script.
         """
-        if self.described is None or "row" not in self.described:
+        if self.described is None or "row" not in self.described:  # only a script's run has a row
             return {}
         parameters: Config = {"run.number": self.number, "run.name": self.name}
         for key, value in settings_of(self.described).items():
@@ -81,7 +81,7 @@ def all_rounds(target: Target, since: int = 0, run: str = "") -> list[StoredRoun
     """
     # The daemon sends the newest rounds that fit, so the pages go backwards in time.
     pages: list[list[StoredRound]] = []
-    before = 0
+    before = 0  # the oldest round so far, before which the next page ends; 0 for the first page
     while True:
         params: dict[str, Any] = {"since": since, "limit": PAGE} | ({"run": run} if run else {})
         if before:  # daemons of the first release do not know this parameter
@@ -157,7 +157,9 @@ def to_mlflow(
 
     settings = flat(job)
     for key, value in history.parameters.items():
-        if "." not in key and key in settings:  # both have a key such as `seed`: keep both
+        # If the job and the script's config both have a key such as `seed`, keep the job's value as
+        # `job.seed`. A parameter with a dot is the job's own setting, so it needs no copy.
+        if "." not in key and key in settings:
             settings[f"job.{key}"] = settings[key]
         settings[key] = value
     points = list(_points(history.rounds))
@@ -192,7 +194,7 @@ def mlflow_names(names: Iterable[str]) -> dict[str, str]:
     accepted = {name: _accepted(name) for name in names}
     unique = {}
     taken = set()
-    for name in sorted(accepted, key=lambda name: name != accepted[name]):
+    for name in sorted(accepted, key=lambda name: name != accepted[name]):  # valid names first
         candidate = accepted[name]
         number = 1
         while candidate.casefold() in taken:
@@ -214,11 +216,12 @@ def _accepted(name: str) -> str:
     is_normal = accepted not in ("", ".") and posixpath.normpath(accepted) == accepted
     if not is_normal or accepted.startswith(("/", "..")):
         accepted = accepted.replace("/", "_").lstrip(".") or "_"
-    accepted = WINDOWS_DEVICE.sub(r"\g<0>_", accepted)[:MAX_NAME]
+    accepted = WINDOWS_DEVICE.sub(r"\g<0>_", accepted)[:MAX_NAME]  # "nul" becomes "nul_"
     return re.sub(r"[ ./]$|[ .](?=/)", "_", accepted)
 
 
 def _points(rows: list[StoredRound]) -> Iterator[tuple[StoredRound, str, float]]:
+    """Yield (round, name, value) for each finite figure."""
     for row in rows:
         for name, value in figures(row).items():
             if math.isfinite(value):

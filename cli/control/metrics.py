@@ -108,7 +108,8 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
     # By id, with '' for the current run: the run's entry in `listed`, if it has one.
     chosen: dict[str, DescribedRun | None] = {}
     if arguments.all:
-        # Leave out a script's run that has not begun: its `row` is None.
+        # Leave out a script's run that has not begun: its `row` is None. Keep the runs that are of
+        # no script, which lack that key.
         chosen = {run["run"]: run for run in listed if run.get("row", True)}
     elif not arguments.runs:
         chosen[""] = next((run for run in listed if run["is_current"]), None)
@@ -130,6 +131,7 @@ def _chosen_runs(target: Target, arguments: Arguments) -> list[History]:
 
 
 def _show(target: Target, arguments: Arguments) -> None:
+    """Print the last rounds of each chosen run as a table."""
     params = {"since": arguments.since, "limit": arguments.limit}
     # A script may report its metrics in only a few rounds. So for a script's run ("has_run_table"),
     # fetch more rounds than the limit, and select those with metrics.
@@ -183,6 +185,7 @@ def _script_table(rows: list[StoredRound]) -> str:
         ("STEPS", [row.get("steps") for row in rows]),
     ]
     for name in dict.fromkeys(name for values in own for name in values):
+        # A cell is empty if the round lacks the metric, and "nan" if its value is None.
         cells = [number(values[name]) or "nan" if name in values else None for values in own]
         columns.append((name, cells))
     columns += [
@@ -198,8 +201,8 @@ def _script_table(rows: list[StoredRound]) -> str:
 
 
 def metrics(answer: MetricsHistory) -> str:
-    """Format the last rounds of one run as a table. BEFORE and AFTER are the accuracy before and
-    after mixing.
+    """Format the last rounds of a built-in job's run as a table. BEFORE and AFTER are the accuracy
+    before and after mixing.
     """
     rows = [
         (
@@ -221,7 +224,7 @@ def metrics(answer: MetricsHistory) -> str:
         "REPORTED" if any(row[-1] for row in rows) else "",
     )  # fmt: skip
     steps = [row.get("steps") for row in answer["history"]]
-    # With rounds by the clock, the number of steps varies.
+    # Only rounds by the clock store their number of steps. Insert that column after TIME.
     if any(steps):
         cells = [(*row[:2], count, *row[2:]) for row, count in zip(rows, steps, strict=True)]
         return table((*head[:2], "STEPS", *head[2:]), cells)
@@ -237,7 +240,7 @@ def _reported(row: StoredRound) -> str:
     AUROC is shown of that set, because a line has no room for all.
     """
     figures = row.get("reported") or {}
-    has_full_set = "log_loss" in figures
+    has_full_set = "log_loss" in figures  # this metric stands for the whole set
     if has_full_set:
         figures = {name: v for name, v in figures.items() if name == "auroc" or name not in METRICS}
     return reported({"reported": figures})

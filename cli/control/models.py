@@ -166,7 +166,8 @@ def _write_model(target: Target, arguments: Arguments) -> None:
     """Export the model to a file or folder, and print warnings about it.
 
     `arguments.own` is set by --home and --alone, which export a model that is trained on this
-    peer's own data, instead of the network's model.
+    peer's own data, instead of the network's model. `chosen_run` gives {"run": ID} if the user has
+    named a RUN, and {} for the current run.
     """
     which_model = ({"best": True} if arguments.best else {}) | chosen_run(arguments)
     if arguments.last_complete:
@@ -187,12 +188,14 @@ def _write_model(target: Target, arguments: Arguments) -> None:
             )
             return export_folder(folder_target, file, overwrite=arguments.overwrite, **which_model)
         written = export_model(long_timeout_target, file, **which_model)
+        # If the run has no best model, --best writes the last one. So add which model the file has,
+        # and why.
         reason = _why_not_chosen(target) if arguments.best and not chosen_run(arguments) else ""
         which = BEST if arguments.best else LAST
         return written | about_export(file, wanted=which, not_chosen=reason)
 
     if arguments.own:
-        export_own = study_function("own_models:export_own")
+        export_own = study_function("own_models:export_own")  # imports it from `gossipd_study`
         present(lambda: export_own(target, file, arguments.own), plain, arguments, doing="training")
     else:
         present(ask, plain, arguments, doing="exporting")
@@ -244,6 +247,7 @@ def _how_to_load(file: Path) -> str:
         return ""
     is_of_script = False
     with suppress(OSError, ValueError, KeyError, TypeError):
+        # The file's metadata describe the exported model as JSON, under the key EXPORTED.
         is_of_script = json.loads(read_metadata(file)[EXPORTED])["model"]["name"] == "script"
     if is_for_library:
         return AS_FOLDER if is_of_script else ""
@@ -315,7 +319,8 @@ def runs(answer: RunList) -> str:
         for run in answer["runs"]
     ]
     notes = [f"{size(answer['size_bytes'])} in total"]
-    if any("row" in run for run in answer["runs"]):  # runs of scripts
+    # For runs of scripts, RUN is the number in `gossipctl job runs`, and the id moves to ID.
+    if any("row" in run for run in answer["runs"]):
         head = ("RUN", "NAME", "ID", *head[1:])
         rows = [
             (run.get("row"), run.get("run_name") or None, *row)

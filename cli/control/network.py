@@ -122,6 +122,7 @@ def _join(target: Target, arguments: Arguments) -> None:
     text = arguments.address
     if text == "-":  # from a pipe, read a whole mail; from a terminal, one line
         text = sys.stdin.readline() if sys.stdin.isatty() else standard_input("paste the ticket")
+    # A text without a ticket is taken for a member's address.
     address = ticket_in(text) or text.partition("\n")[0].strip()
     present(partial(_join_when_online, target, address), joined, arguments, doing="joining")
 
@@ -138,8 +139,9 @@ def _join_when_online(target: Target, address: str) -> JoinedNetwork:
             return call(target, "overlay.join", {"address": address})
         except ControlError as error:
             data = error.data if isinstance(error.data, dict) else {}
-            # "away" comes from a member or relay that cannot reach the issuer. Once this command
-            # waits, it also goes on if that relay is unreachable, because it may be restarting.
+            # Try again in two cases. "away" means that a member or relay has answered, but cannot
+            # reach the issuer. After that has happened once, "unreachable" counts too, because that
+            # member or relay may be restarting.
             is_interrupted = has_warned and data.get("outcome") == "unreachable"
             if data.get("why") != "away" and not is_interrupted:
                 raise
@@ -171,7 +173,7 @@ def joined(answer: JoinedNetwork) -> str:
         return f"this peer stands for {answer['site']} in network {network}"
     if answer.get("warning"):
         return f"connected to network {network}, but {answer['warning']}"
-    if answer["peer"] is None:
+    if answer["peer"] is None:  # the member to which this peer has linked
         return f"joined network {network}; no member answers yet, see: gossipctl status"
     return f"connected to {answer['peer'][:SHORT]} of network {network}"
 
@@ -184,6 +186,7 @@ def _invite(target: Target, arguments: Arguments) -> None:
         # parameter, the daemon uses its longer default for sites.
         if arguments.ttl is TTL_S:
             del params["ttl_s"]
+    # With "remote", a daemon that listens only on this machine begins to listen for others.
     if arguments.remote or arguments.mail or _is_for_another_machine(target):
         params["remote"] = True
     answer = call(target, "network.invite", params)
@@ -210,6 +213,7 @@ def _is_for_another_machine(target: Target) -> bool:
     from overlay.addresses import is_loopback, split_address  # only this command needs it
 
     info = call(target, "node.info")
+    # A daemon without encryption makes no tickets, so there is nothing to ask.
     if not (info.get("encrypted") and is_loopback(split_address(info["listen"])[0])):
         return False
     print("This daemon listens for peers on this machine only.", file=sys.stderr)

@@ -3,6 +3,10 @@
 It shows two things. The *meter* attacks this peer's own messages: given a training record and a
 held-out one, it guesses which is which (membership inference). And for private jobs, the daemon
 counts ε for each run, which the owner may limit over all jobs.
+
+In the answer of `privacy.show`, "job" has the job's ε and δ, and "owner" the owner's limits. The
+owner *declares* an ε that the daemon could not count, such as what was spent after the backup from
+which it was restored. That is added to the counted ε.
 """
 
 from __future__ import annotations
@@ -174,6 +178,7 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
     """
     if not sums:
         return []
+    # A long text is wrapped, and only its first line has the name.
     return [
         (name if place == 0 else "", line)
         for name, text in on_sums(sums)
@@ -182,12 +187,13 @@ def secure_sums(sums: SecureSums | None) -> list[tuple[str, str]]:
 
 
 def _meter(meter: MeterReading | None, is_summed: bool) -> str:
+    """Describe the meter's result. `is_summed` selects the wording for secure aggregation."""
     if meter is None:
         return NOT_YET_SUMMED if is_summed else NOT_YET
     right = 100 * meter["right"]
     error = 200 * meter["error"]  # two standard errors, in percent
     messages = meter["messages"]
-    others = meter["others"]
+    others = meter["others"]  # the held-out records; "members" counts the training records
     who = "If a neighbour"
     if is_summed:
         who = "This is measured on your update alone, which only members that collude get.\nIf one"
@@ -208,7 +214,7 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     lines: list[tuple[str, Any]] = []
     if answer["restored"]:
         lines.append(("ATTENTION", "restored from a backup: gossipctl privacy confirm --help"))
-    if failed := answer.get("failed_epsilon"):
+    if failed := answer.get("failed_epsilon"):  # a run of an earlier release has not kept its ε
         wrapped = textwrap.wrap(f"{failed}; see gossipctl doctor", WIDTH, break_on_hyphens=False)
         lines += [("" if place else "ATTENTION", line) for place, line in enumerate(wrapped)]
     if job is None or job["mechanism"] == "none":
@@ -217,8 +223,6 @@ def _limits(answer: SpentPrivacy) -> list[tuple[str, Any]]:
     else:
         limit = f"ε ≤ {job['epsilon']:g} at δ = {job['delta']:g}"
         spent = answer["spent_by_job"]
-        # The owner *declares* an ε that the daemon could not count, for example what was spent
-        # after the backup from which it was restored.
         declared = answer["declared_by_run"].get(answer["run"] or "", 0.0)
         spent_text = _spent(None if spent is None else spent + declared)
         if answer["declared_by_script"]:

@@ -1,7 +1,8 @@
 """Formats the tables of `gossipctl job runs`: all runs of scripts, or the owners of one run.
 
-A run is *incomplete* if an owner was missing from some of its rounds. The scores are the final
-model's metrics on an owner's held-out records.
+A run is *incomplete* if an owner was missing from some of its rounds; its key "missing" then says
+so in words. An owner's *scores* are the final model's metrics on its held-out records, and
+"mean_metrics" has their means over the owners that share them.
 """
 
 from __future__ import annotations
@@ -49,14 +50,14 @@ def _table(runs: Sequence[DescribedRun]) -> str:
         columns.append(("EXPERIMENT", experiments))
     if any(run["name"] for run in runs):
         columns.append(("NAME", [run["name"] or None for run in runs]))
-    columns += differing_settings(runs).items()
+    columns += differing_settings(runs).items()  # one column for each setting that differs
     if any(run["repeat"] > 1 for run in runs):
         columns.append(("REPEAT", [run["repeat"] for run in runs]))
     columns.append(("STATE", [_state(run) for run in runs]))
     if any(len(run.get("owners", ())) > 1 for run in runs):
         columns.append(("OWNERS", [_owner_count(run) for run in runs]))
     columns.append(("TIME", [moment(run["at"]) if run["at"] else None for run in runs]))
-    # First this peer's own metrics, and then their means over the owners that share their scores.
+    # First this peer's own scores, and then the means.
     for name in _shown_metrics(runs):
         columns.append((name, [_metric(run, name) for run in runs]))
     if any(run.get("mean_metrics") for run in runs):
@@ -105,7 +106,7 @@ def _metric(run: DescribedRun, name: str) -> str | None:
 def incomplete_note(run: DescribedRun) -> str:
     """Say who was missing from a run, and how to export the last model that all have trained."""
     note = f"run {run['row']} is incomplete: {run['missing']}"
-    if (last_round := run["last_complete_round"]) is not None:
+    if (last_round := run["last_complete_round"]) is not None:  # None if no such model is kept
         command = f"gossipctl model export --last-complete FILE {run['row']}"
         note += f". The model of round {last_round}, when an owner had just stopped: {command}"
     return note
@@ -118,6 +119,7 @@ def owner_table(run: DescribedRun) -> str:
     names = main_metrics({name: None for owner in owners for name in owner["metrics"]})
     rows: list[list[Any]] = []
     for owner in owners:
+        # The share of its time that the owner has spent in training steps.
         share = None if owner["steps_share"] is None else f"{100 * owner['steps_share']:.0f} %"
         scores = [number(owner["metrics"].get(name)) for name in names]
         rows.append([owner["name"], owner["rounds"], share, owner["records"] or None, *scores])

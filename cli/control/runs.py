@@ -100,7 +100,8 @@ def runs(answer: DescribedRuns) -> str:
     others = [run for run in answer["runs"] if "row" not in run]
     if not of_scripts:
         return "\n\n".join(_run(run, run["number"]) for run in others) or "there is no job yet"
-    # Beside the table, a number means one of its rows. So the other runs are named by their ids.
+    # The other runs are named by their ids here, because a number would be taken for a row of the
+    # table. The answer has the newest run first, and the table needs the oldest first.
     return "\n\n".join([*(_run(run, run["run"]) for run in others), run_table(of_scripts[::-1])])
 
 
@@ -143,6 +144,7 @@ def repeated(answer: RepeatedJob) -> str:
     trains = "" if answer.get("closed") else "it trains if its owner approves, and "
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
+    # Suggest dropping the sites that are offline, but only if enough others would remain.
     is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
     if is_enough and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
@@ -161,7 +163,7 @@ def _next_steps(answer: ResubmittedJob) -> list[str]:
         for key in ("secure_aggregation", "budget", "withdrawal", "warning")
         if answer.get(key)
     ]
-    if approval := answer.get("approval"):
+    if approval := answer.get("approval"):  # why the run waits for this peer's own owner
         lines.append(f"ATTENTION: {approval}")
     return lines
 

@@ -59,6 +59,7 @@ def add_commands(commands: Commands) -> None:
 
 
 def _doctor(target: Target, arguments: Arguments) -> None:
+    # `present` does not return the answer, so `ask` keeps its findings here, for the exit code.
     last_findings: list[DoctorFinding] = []
 
     def ask() -> Diagnosis:
@@ -87,8 +88,8 @@ def status(answer: NodeStatus) -> str:
     answer = with_defaults(answer, LATER)
     train = answer["train"]
     job = answer["job"]
-    # Port 0 means `overlay.addresses.NOWHERE`. That module is not imported, because it needs the
-    # daemon's libraries.
+    # A daemon that does not listen reports port 0. That is `overlay.addresses.NOWHERE`, which is
+    # not imported because its module needs the daemon's libraries.
     listen = "nowhere" if answer["listen"].endswith(":0") else answer["listen"]
     lines = [
         ("peer", f"{answer['peer'][:SHORT]} ({answer['name']})"),
@@ -131,6 +132,8 @@ def _sums(sums: SecureSums | None) -> list[tuple[str, str | None]]:
     """Return the lines on secure aggregation."""
     if not sums:
         return []
+    # "counting" is how many members of the last sum count towards the smallest group. "discarded"
+    # is the number of rounds whose work this peer has lost.
     last = f"{', '.join(sums['last_group'])}; {sums['counting']} of them count"
     lost = f"{sums['discarded']}; the last one: {sums['last_failure']}"
     return [
@@ -175,6 +178,7 @@ def _speed(bytes_s: float | None) -> str:
 
 
 def _links(answer: NodeStatus) -> str:
+    # "wanted" are the members to which this peer should have a link.
     missing = len(set(answer["wanted"]) - set(answer["neighbours"]))
     return f"{len(answer['neighbours'])}" + (f" ({missing} missing)" if missing else "")
 

@@ -156,7 +156,8 @@ def progress(train: TrainProgress) -> list[tuple[str, Any]]:
 
 
 def _untrained_parts(train: TrainProgress) -> str | None:
-    ranges = train.get("untrained_parts")  # older daemons lack the key
+    # Pairs (first, last) of the parts of a shared data set. Older daemons lack the key.
+    ranges = train.get("untrained_parts")
     if not ranges:
         return None
     names = [str(first) if first == last else f"{first} to {last}" for first, last in ranges]
@@ -169,16 +170,19 @@ def _round_time(train: TrainProgress) -> str | None:
     if not train["round_s"]:
         return None
     time = train.get("time")
-    # With a plan, "round_s" is the time of a whole turn, which spans several of the job's rounds.
+    # With a plan and until the merge, "round_s" is the time of a whole turn. So divide it by the
+    # number of the job's rounds in a turn.
     rounds = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
     return f"{train['round_s'] / rounds:.3f} s"
 
 
 def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
+    """Return lines on how the time of the last rounds was used, and what has slowed them down."""
     if not time or time["steps_share"] is None:
         return []
     rounds = counted(time["rounds"], "round")
-    factor = time.get("step_factor", 1.0)  # an older daemon has none
+    # The factor by which `scaffold` has shortened the last steps. An older daemon sends none.
+    factor = time.get("step_factor", 1.0)
     return [
         ("in steps", f"{100 * time['steps_share']:.0f} % of the time, in the last {rounds}"),
         ("traffic", f"{size(time['bytes_sent'])} sent, {size(time['bytes_received'])} received"),
@@ -191,6 +195,7 @@ def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
 
 
 def _waiting(waiting: Waiting | None) -> str | None:
+    """Say what share of the last rounds this peer has waited, and for whom."""
     if not waiting or not waiting["share"]:
         return None
     text = f"{100 * waiting['share']:.0f} % of the last rounds"
@@ -233,7 +238,7 @@ def _all_figures(train: TrainProgress) -> str:
     """Format a table of the figures of the last and the best model. Beside each model is the
     constant answer on the same records.
     """
-    # Each column is (title, values by metric, model). `columns[::2]` skips the constant answers.
+    # Each column is (title, values by metric, model).
     columns: list[tuple[str, Mapping[str, float | None], ModelFigures]] = []
     for which, model in (("last", train.get("last")), ("best", train.get("best"))):
         if model and model.get("constant"):
@@ -241,6 +246,8 @@ def _all_figures(train: TrainProgress) -> str:
             columns.append(("CONSTANT", model["constant"], model))
     if not columns:
         return ""
+    # There is one row for each metric, and the main metric comes first. `columns[::2]` skips the
+    # constant answers.
     _, _, first = columns[0]
     model_names = (name for _, figures, _ in columns[::2] for name in figures)
     names = dict.fromkeys([first["main"], *model_names])
@@ -255,7 +262,7 @@ def _all_figures(train: TrainProgress) -> str:
 
 def _records(model: ModelFigures) -> str:
     """Format on how many held-out records a model was evaluated: on all, or on one half because the
-    other half served to choose it.
+    other half served to choose it. In that case, `chosen_on` is OTHER ("other records").
     """
     return f"{model['records']} ({'half' if model['chosen_on'] == OTHER else 'all'})"
 
@@ -298,17 +305,19 @@ def _best(train: TrainProgress) -> str | None:
 
 def _merge(train: TrainProgress) -> str | None:
     """Describe the result of the merge; None before it."""
+    # The daemon's verdict on whether all peers have ended with the same model, once it is known.
     if (final := train.get("final_models")) and final["text"]:
         return str(final["text"])
     if not (merged := train["merged"]):
         return None
-    if merged["equal"]:  # an older daemon
+    if merged["equal"]:  # from an older daemon, which sends no verdict
         return "all peers have the same model"
     return f"averaged with {merged['models']} models of other peers after the last round"
 
 
 def _influence(influence: Influence | None) -> str:
-    """Describe how much a neighbour's model helps this peer on its held-out records."""
+    """Describe how much a neighbour's model helps this peer on its held-out records: the gain, ±
+    half of its 95 % interval."""
     if influence is None or influence["gain"] is None or not influence["error"]:
         return ""
     change = f"{100 * influence['gain']:+.1f} ± {100 * influence['error']:.1f} %"

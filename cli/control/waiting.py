@@ -6,8 +6,8 @@ Rules kept here:
 - it asks repeatedly, with methods that a read-only token allows. A state that lasts less than
   POLL_S may be missed;
 - it gives up at an *obstacle*, which means that a condition will never hold, as when the run has
-  ended or failed. A pause, a stop and a missing approval are none: an owner can end them at any
-  time;
+  ended or failed. A pause, a stop and a missing approval are no obstacles, because an owner can end
+  them at any time;
 - standard error says what it waits for, so that a log shows why it hangs.
 """
 
@@ -96,14 +96,14 @@ def _wait(target: Target, arguments: Arguments) -> None:
     note_due = began + NOTE_S
     last_note = ""
     while True:
-        # A call ends at the deadline, but gets SETTLE_S even if less time is left.
+        # Shorten the call's timeout to the time until the deadline, but not below SETTLE_S.
         call_s = min(target.timeout_s, max(deadline - time.monotonic(), SETTLE_S))
         bounded = target._replace(timeout_s=call_s)
         try:
             status = call(bounded, "node.status")
             unmet = _unmet(bounded, status, arguments)
         except ControlError as error:
-            if target.job and isinstance(error, NotFound):
+            if target.job and isinstance(error, NotFound):  # the job of --job may still arrive
                 unmet = [Unmet(f"the job ({error})")]
             elif error.exit_code == UNREACHABLE and time.monotonic() < min(reachable_by, deadline):
                 unmet = [Unmet(f"the daemon ({error})")]
@@ -116,6 +116,7 @@ def _wait(target: Target, arguments: Arguments) -> None:
                 return
             reachable_by = time.monotonic() + settle_s
 
+        # Give up if an obstacle has lasted for `settle_s`, or is there at the deadline.
         now = time.monotonic()
         blocked = next((condition for condition in unmet if condition.obstacle), None)
         if blocked is None or arguments.keep_waiting:
@@ -170,10 +171,11 @@ def _missing_answer(target: Target, status: NodeStatus) -> Unmet | None:
     results = call(target, "job.results")
     if results["state"] == "done":
         return None
-    if results["state"] in ("none", "failed"):
+    if results["state"] in ("none", "failed"):  # no answer will come
         return Unmet("the answer", Message(results["reason"]))
     text = f"the answer ({results['reason']})"
-    if status["train"]["state"] in FINISHED:  # the study's totals are computed after the training
+    # A finished training is no obstacle here, because the study's totals are computed after it.
+    if status["train"]["state"] in FINISHED:
         return Unmet(text, _revocation(status))
     return Unmet(text, _end_of_training(status))
 
