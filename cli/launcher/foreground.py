@@ -62,6 +62,7 @@ class Launcher:
     # The signals that the launcher has received. Handlers append to this list.
     signals: list[int]
     display: Display
+    # Ends the script's processes if the launcher is killed.
     watchdog: Watchdog
     # Each Ctrl-C that came while the script ran. It is moved here from `signals`.
     interrupts: list[int] = field(default_factory=list)
@@ -92,6 +93,7 @@ def noted_signals() -> Iterator[list[int]]:
 
     with contextlib.ExitStack() as stack:
         for number in (signal.SIGINT, *processes.scheduler_signals()):
+            # Install `note` now, and restore the earlier handler at the end.
             stack.callback(signal.signal, number, signal.signal(number, note))
         yield signals
 
@@ -119,13 +121,14 @@ def run_command(
     for name in PATH_VARIABLES:
         if path := environment.get(name):
             environment[name] = str(Path(os.path.expanduser(path)).absolute())
-    # The marker's path is unique, so this variable identifies the script's processes.
+    # The marker's path is unique, so the watchdog can find all processes of the script by this
+    # variable in their environment.
     watchdog.add_variable(MARKER, str(marker))
     try:
         script = processes.start(command, env=environment)
     except OSError as error:
         display.say(f"cannot start {command[0]}: {error.strerror}")
-        return 127
+        return 127  # a shell's exit code for a command that is not found
     watchdog.add_process(script.pid)
     if can_be_preempted:
         _pass_signals_on(script, marker, launcher)
@@ -151,8 +154,9 @@ def _pass_signals_on(script: subprocess.Popen[bytes], marker: Path, launcher: La
                 launcher.interrupts.append(signal.SIGINT)
             elif handled < len(signals):
                 has_received = _has_received(script, signals[handled], witness)
-                # The marker must come after the wait in `_has_received`. A script that sees it
-                # stops waiting for its peers, and could finish before its signal handler has run.
+                # Create the marker only now, after `_has_received` has waited for the signal to
+                # spread. A script that sees the marker stops waiting for its peers. If it saw it
+                # earlier, it could finish before its signal handler has run.
                 _mark(marker, launcher.display)
                 if not has_received:
                     script.send_signal(signals[handled])
@@ -182,7 +186,7 @@ def _mark(marker: Path, display: Display) -> None:
 
 @contextmanager
 def _witness() -> Iterator[subprocess.Popen[bytes]]:
-    command = [sys.executable, "-I", "-S", "-c", "input()"]
+    command = [sys.executable, "-I", "-S", "-c", "input()"]  # waits for a line that never comes
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.DEVNULL) as witness:
         yield witness
         witness.kill()
@@ -191,7 +195,8 @@ def _witness() -> Iterator[subprocess.Popen[bytes]]:
 def _has_received(
     script: subprocess.Popen[bytes], number: int, witness: subprocess.Popen[bytes]
 ) -> bool:
-    """Return whether the signal `number` has reached the script directly, as it has the witness."""
+    """Return whether the signal `number` has reached the script directly. That is assumed if it
+    kills the witness within SIGNAL_SPREAD_S."""
     try:
         # A signal to the process group misses a script that has created a group of its own.
         return witness.wait(SIGNAL_SPREAD_S) == -number and processes.shares_signals(script.pid)

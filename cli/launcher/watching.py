@@ -75,6 +75,7 @@ class Watcher:
         self._round_began_at = time.monotonic()
         self._run = ""  # the id of the run to which `_run_name` belongs
         self._run_name = ""
+        # The peers with which this one has exchanged in this run, to tell who joins or leaves.
         self._partners = Partners()
         self._departed: set[str] = set()  # the ids of peers that have left the network
         self._names: dict[str, str] = {}  # by peer id
@@ -90,7 +91,8 @@ class Watcher:
         try:
             answer = self._daemon.call("events.list", since=self._last_seq, limit=MAX_EVENTS)
             self._show_log(with_events=False)
-            if self._last_seq and answer.get("left_out"):  # older daemons lack the key
+            # "left_out" counts the events beyond the limit. Older daemons lack the key.
+            if self._last_seq and answer.get("left_out"):
                 self._display.say(MISSED_EVENTS)
             for event in answer["events"]:
                 self._last_seq = event["seq"]
@@ -107,6 +109,8 @@ class Watcher:
             self._display.show(Progress(wait="the daemon does not answer"))
 
     def _show_log(self, *, with_events: bool) -> None:
+        """Show the log's new warnings. Those that are also events come through the API, so they are
+        shown only `with_events`."""
         if self._log is not None:
             for warning in logged_warnings(self._log.read(), with_events=with_events):
                 self._display.warn(warning)
@@ -120,7 +124,7 @@ class Watcher:
         if kind in WARNINGS:
             name = self._name_of(data["peer"]) if "peer" in data else ""
             self._display.warn(warning_of(kind, data, name))
-        elif kind == "gap":
+        elif kind == "gap":  # stands for events that the daemon no longer has
             self._display.say(MISSED_EVENTS)
         elif kind in DEPARTURES:
             self._departed.add(data["peer"])
@@ -136,6 +140,7 @@ class Watcher:
             # partners repeats its round.
             if data["round"] < self._partners.round:
                 self._partners = Partners()
+            # `add_round` returns the peers that have joined in this round.
             for peer in self._partners.add_round(data):  # type: ignore[arg-type]
                 self._display.say(f"{self._name_of(peer)} takes part from round {data['round']}")
 
@@ -147,6 +152,8 @@ class Watcher:
         neighbours = status["neighbour_states"]
         absent = {peer for peer in neighbours if neighbours[peer]["state"] in ABSENT_STATES}
         absent |= self._departed - set(neighbours)
+        # An absent partner is reported once a round has ended without it. While this peer waits, no
+        # round ends, so it is reported at once.
         is_waiting = status["state"] == State.WAITING
         for peer, last_round in self._partners.remove(absent, is_waiting=is_waiting).items():
             self._display.say(f"{self._name_of(peer)} takes no part after round {last_round}")
@@ -195,6 +202,7 @@ def progress_of(status: TrainStatus, run: str, *, is_slow: bool) -> Progress:
     is_training = status["state"] == State.TRAINING
     wait = _wait_of(status) if is_slow or not is_training else ""
 
+    # There are no figures before the run's length is known and its training has begun.
     if not status["rounds"] or not (status["round"] or is_training):
         return Progress(run, wait=wait)
     figures = [f"round {status['round']} of {status['rounds']}"]
