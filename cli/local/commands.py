@@ -121,7 +121,7 @@ def _count(text: str, what: str = "daemons") -> int:
 
 
 def _seeds(text: str) -> tuple[int, ...]:
-    """Parse --seeds: "3" means the seeds 1, 2 and 3, and a text with a comma lists the seeds."""
+    """Parse --seeds: "3" means the seeds 1, 2 and 3, "4,7" these two, and "4," only the seed 4."""
     if "," not in text:
         if (count := _count(text, "seeds")) > MAX_SEEDS:
             raise argparse.ArgumentTypeError(f"{count} seeds are too many; for this one: {count},")
@@ -145,6 +145,7 @@ def _local(arguments: argparse.Namespace) -> int:
     script = _script_of(arguments)
     has_no_job = is_script(arguments.job)
     job = script_job(arguments.peers or SCRIPT_PEERS) if has_no_job else job_of(arguments.job)
+    # --seeds and --uplink without --compare are mistakes, which `request_of` reports.
     if arguments.compare or arguments.seeds or arguments.uplink:
         from cli.local.comparison import request_of, run_comparison
 
@@ -168,7 +169,8 @@ def _local(arguments: argparse.Namespace) -> int:
 
 
 def _script_of(arguments: argparse.Namespace) -> Script | None:
-    """Return the training script that the command line names, if any. Raises SchemaError."""
+    """Return the training script that the command line names, if any: in place of the job file, or
+    with --train. Only in the first case is its output shown. Raises SchemaError."""
     from cli.local.scripts import Script
     from gossipd.system import shell
     from learner.schema import Problem, SchemaError

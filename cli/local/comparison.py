@@ -66,6 +66,7 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
             hint = "write --train 'python train.py'"
             raise mistake("--train", "--compare needs a Python script, with one process", hint)
+        # Accept a bare `python`, or one in the same folder as gossipd's.
         if Path(program).parent not in (Path(), Path(sys.executable).parent):
             finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
             raise mistake("--train", finding, "install gossipd in the script's environment")
@@ -92,6 +93,8 @@ def run_comparison(
     results: list[Result] = []
     code = 0
     failure = ""
+    # Each simulated owner works in its own mirror of the user's folder, which needs symbolic links.
+    # Without these, `root` is None, and all work in the user's folder.
     files = ComparisonFiles()
     if files.root is None:
         print(f"warning: {NO_LINKS}", file=sys.stderr)
@@ -114,7 +117,7 @@ def run_comparison(
         code = 130
         failure = "interrupted; every process was stopped"
 
-    notes = files.end()
+    notes = files.end()  # these tell the user which files the scripts have written
     if results:
         summary = comparison_report.summarize(request, results)
         summary["notes"] += notes

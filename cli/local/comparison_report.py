@@ -58,7 +58,7 @@ def summarize(request: Request, results: Sequence[Result]) -> Summary:
     failures = {result.way: result.failure for result in results if result.failure}
     succeeded = {way: runs for way, runs in by_way.items() if way not in failures}
     first = results[0]  # supplies the values that all ways share
-    gossip = by_way.get("gossipd", [first])[0]
+    gossip = by_way.get("gossipd", [first])[0]  # an interrupted comparison may lack this way
     notes = list(dict.fromkeys(note for result in results for note in result.notes))
     notes += _warnings_about_seeds(succeeded)
     return {
@@ -104,6 +104,7 @@ def _warnings_about_seeds(runs_by_way: Mapping[str, Sequence[Result]]) -> list[s
 
 
 def _by_name(of_runs: Iterable[Mapping[str, float]]) -> dict[str, list[float]]:
+    """Collect each metric's values from all runs."""
     values: dict[str, list[float]] = {}
     for metrics in of_runs:
         for name, value in metrics.items():
@@ -125,8 +126,8 @@ def _curve(runs: Sequence[Result]) -> list[dict[str, Any]]:
     """Average the curves of one way over the seeds. The runs may differ in length, so points are
     matched by the fraction of the run at which they lie.
     """
-    # A point is (steps, metrics). The merge has the same steps as the last round, and `dict` keeps
-    # only the merge's point.
+    # A point is (steps, metrics). The last round and the merge give two points with the same steps,
+    # of which `dict` keeps the later one.
     curves = [list(dict(run.curve).items()) for run in runs]
     # The mean curve has as many points as the shortest curve. With curves of 2 and 6 points, it
     # pairs the points 1 and 2 of the short curve with the points 3 and 6 of the long curve.
@@ -182,7 +183,8 @@ def _cells(summary: Summary, way: str, names: Sequence[str]) -> list[str | None]
 
 def _explanation(summary: Summary) -> list[str]:
     steps = summary["steps"]
-    # A folder is a Flower app. Its client hides the single steps, so calls of `fit` are counted.
+    # If the script is a folder, it is a Flower app. Its client hides the single steps, so calls of
+    # `fit` are counted.
     unit = "fit" if Path(summary["script"]).is_dir() else "step"
     length = counted(max(steps), unit)
     if min(steps) < max(steps):

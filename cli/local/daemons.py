@@ -4,6 +4,8 @@ Rules kept here:
 - each daemon is a `gossipd start` process on loopback with its own data directory;
 - at the end of the `with` block, the daemon and its learner have ended, also after an error;
 - only processes started here get signals, by their id.
+
+`LocalPeer.end` stops a daemon cleanly. `kill` simulates a crash, and `stop` a daemon that hangs.
 """
 
 from __future__ import annotations
@@ -42,7 +44,8 @@ class PeerFailed(Exception):
 
 @dataclass(slots=True)
 class LocalPeer:
-    """A running daemon. `facts` is the JSON object that it printed when it was ready."""
+    """A running daemon, as its parent process sees it; not a job's `LocalPeer`. `facts` is the JSON
+    object that it printed when it was ready."""
 
     name: str
     data_dir: Path
@@ -86,11 +89,12 @@ class LocalPeer:
         return call(self.target._replace(job=job), method, params)
 
     def approve(self) -> None:
-        """Wait until the job has arrived, and approve it without asking: the caller's user knows
-        the job. Raises ControlError, TimeoutError.
+        """Wait until the job has arrived, and approve it. Nobody is asked, because the same user
+        runs all these daemons. Raises ControlError, TimeoutError.
         """
         wait_until(lambda: self.call("job.show")["job"] is not None, JOB_S, "the job is there")
         shown = self.call("job.show")
+        # Either the job itself waits for an approval, or the members for its secure sums do.
         if shown["unapproved"] or (shown.get("sums") or {}).get("question"):
             code = shown["code"]["hash"] if shown["code"] else ""
             self.call("job.approve", run=shown["run"], code=code)
@@ -116,7 +120,7 @@ class LocalPeer:
         processes.resume(self.process)  # in case `stop` has frozen it
         if signals.CAN_SEND_SIGTERM:
             self.process.terminate()
-        else:
+        else:  # Windows
             ask_to_stop(self.facts["pid"], self.target._replace(timeout_s=STOP_S))
 
     def end(self, limit_s: float = STOP_S) -> None:
@@ -207,7 +211,8 @@ def distance_of_exports(paths: Sequence[Path]) -> float | None:
         tensors = load_file(path)
         vectors.append(np.concatenate([tensors[key].ravel() for key in sorted(tensors)]))
     stacked = np.stack(vectors).astype(np.float64)
-    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]  # a model's masks may be infinite
+    # Leave out the values that are not finite, such as the -inf in a model's masks.
+    stacked = stacked[:, np.isfinite(stacked).all(axis=0)]
     mean = stacked.mean(axis=0)
     spread = math.sqrt(float(((stacked - mean) ** 2).sum(axis=1).mean()))
     norm = float(np.linalg.norm(mean))

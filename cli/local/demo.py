@@ -194,7 +194,7 @@ class Demo:
 
     def _kill(self) -> tuple[Peer, float]:
         """Kill one peer with SIGKILL. Returns it, and the seconds until all others knew of that."""
-        victim = self._peers.pop(2)
+        victim = self._peers.pop(2)  # not the first peer, whose ticket the newcomer needs
         self._progress.say(f"kill -9 {victim.name}")
         killed_at = victim.daemon.kill()
         # By peer name: the seconds from the kill until that peer reported the death.
@@ -273,7 +273,8 @@ class Demo:
         return distance_of_exports(paths)
 
     def _healed(self, killed: Peer) -> bool:
-        """Whether all peers have the same members and all links that the graph requires."""
+        """Whether each peer sees exactly the running peers as alive and the killed one as dead, has
+        links to all its partners, and the graph is connected."""
         ids = {peer.daemon.peer_id for peer in self._peers}
         for peer in self._peers:
             members = peer.daemon.call("overlay.members")
@@ -293,6 +294,7 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
     `histories` has each survivor's metrics, round by round. The drop is None if the training ended
     before any of them had mixed that model.
     """
+    # This event says that a peer has started from its neighbours' models.
     events = newcomer.daemon.events("train.bootstrapped")
     if not events:
         raise DemoFailed("the new peer did not start from its neighbours' models")
@@ -301,6 +303,7 @@ def _entry(newcomer: Peer, histories: dict[str, list[dict[str, Any]]]) -> dict[s
     drops = []
     for rows in histories.values():
         accuracy_by_round = {row["round"]: row["accuracy_after"] for row in rows}
+        # The round in which this survivor first mixed the newcomer's model.
         entered = _entry_round(rows, start["round"], mixed=len(histories))
         if start["round"] in accuracy_by_round:
             accuracies_at_start.append(accuracy_by_round[start["round"]])
@@ -335,6 +338,7 @@ def _succeeded(summary: dict[str, Any]) -> bool:
 
 
 def _describe_entry(summary: dict[str, Any]) -> str:
+    """Say how the newcomer started, and what that cost the survivors."""
     is_late = summary["joiner_round"] >= summary["rounds"]
     when = "after the last round" if is_late else f"in round {summary['joiner_round']}"
     text = f"started {when} with {percent(summary['joiner_first_accuracy'])}"

@@ -57,7 +57,8 @@ POLL_S = 0.3
 # How many daemons start at the same time. More would only compete for the CPU while they import
 # PyTorch.
 STARTERS = 4
-# How long a script of --train may go on after its run, to save its model; as under `gossipd start`.
+# How long a script of --train may go on after its run, to save its model. `gossipd start` gives it
+# the same time.
 SAVE_S = 30.0
 MAX_HISTORY = 10_000  # rows per answer of metrics.get
 
@@ -243,7 +244,8 @@ def run(
         stack.callback(line.clear)
         line.show(f"starting {len(setup.names)} daemons")
         peers = start(setup, folder, stack, data_dir=data_dir)
-        # The stack unwinds in reverse order, so this runs before it waits for any daemon's end.
+        # The stack unwinds in reverse order. So all daemons are asked to end before it waits for
+        # any of them.
         stack.callback(end_together, peers)
         is_done = True  # false if the time limit comes before the scripts have ended
         if setup.script is None:
@@ -276,8 +278,8 @@ class ProgressLine:
 def start(setup: Setup, folder: Path, stack: ExitStack, *, data_dir: str) -> list[Peer]:
     """Start all daemons, connect them and submit the job. Raises PeerFailed, TimeoutError."""
     config = folder / "gossipd.toml"
-    # The job is the user's own file. So all code and files that it names are allowed, and its code
-    # also runs where it cannot be confined.
+    # The job is the user's own file. So allow all code and files that it names (`local_names`), and
+    # let its code run even on a system without a sandbox.
     allowed = json.dumps(setup.job.local_names())
     config.write_text(f'[learner]\nallow = {allowed}\ncode = "ask-unconfined"\n', "utf-8")
     common_flags = ["--config", str(config), "--profile", "local"]
@@ -348,6 +350,8 @@ def run_scripts(
         scripts = stack.enter_context(
             running_scripts(script, daemons, watchdog, parts=setup.parts, quiet=quiet)
         )
+        # A script that was named in place of a job file `is_shown`, and runs to its own end. Only
+        # one of --train is cut short.
         is_done = _await_scripts(scripts, peers, until, may_cut_short=not script.is_shown)
     for peer in peers:
         peer.refresh()
@@ -363,8 +367,8 @@ def _await_scripts(
     """Wait until the scripts have ended and their run is finished. Returns False if the monotonic
     time `until` comes first.
 
-    A script may loop forever after its run. With `may_cut_short`, return True SAVE_S after the
-    run's end even so, unless the script may start another run.
+    A script may loop forever after its run. So with `may_cut_short`, stop waiting SAVE_S after the
+    run's end and return True, unless the script may start another run.
     """
     finished_at = math.inf  # since when all peers have finished; infinity while any peer has not
     while time.monotonic() < until:
@@ -393,11 +397,13 @@ def _await_scripts(
 def _has_named_runs(peer: Peer) -> bool:
     """Whether the script has a config or names its runs, and so may start another run."""
     job = peer.daemon.call("job.show")["job"]
+    # Only the job of such a script has an experiment's number above 0.
     return bool(job.get("experiment", {}).get("number"))
 
 
 def progress(peers: Sequence[Peer], job: Job) -> str:
-    """One line: the round of the slowest peer, and the accuracy or the consensus distance."""
+    """Format the round of the slowest peer, and the first figure that is known of: accuracy, test
+    loss and consensus distance."""
     words = [f"round {min(peer.now.get('round', 0) for peer in peers)} of {job.training.rounds}"]
     honest = [peer for peer in peers if not peer.lies]
     if (accuracy := mean(peer.last("accuracy_after") for peer in honest)) is not None:
@@ -413,6 +419,7 @@ def export_all(peers: Sequence[Peer], folder: Path) -> float | None:
     """Write every model as NAME.safetensors. Returns the consensus distance of the honest peers.
     Raises ControlError."""
     files = [f"{peer.name.replace('/', '_')}.safetensors" for peer in peers]
+    # `portable` rewrites a name that this system does not allow for a file.
     paths = [folder.absolute() / (file if is_name(file) else portable(file)) for file in files]
     for peer, path in zip(peers, paths, strict=True):
         peer.daemon.call("model.export", path=str(path))

@@ -6,7 +6,8 @@ folders, and raises an exception if that fails. The last one trains with two rea
 Rules kept here:
 - all checks run, even if one fails;
 - the checks use a temporary folder and loopback, and none of the owner's data or settings;
-- the report is for strangers, so it has neither the machine's name nor the path of the user's home.
+- the user sends the report to gossipd's developers, so it has neither the machine's name nor the
+  path of the user's home.
 """
 
 from __future__ import annotations
@@ -60,6 +61,7 @@ def check_system(parent: Path | None) -> int:
         folder = Path(tempfile.mkdtemp(dir=parent)).absolute()
     except OSError as error:
         sys.exit(f"gossipd: cannot write in {parent}: {error.strerror}; name another --folder")
+    # The daemons of the checks must not inherit the owner's settings.
     for name in [name for name in os.environ if name.startswith("GOSSIPD_")]:
         del os.environ[name]
     interrupt_on_sigterm()
@@ -132,7 +134,7 @@ def _lock(folder: Path) -> None:
         try:
             with locked(first.fileno()), locked(second.fileno(), wait=False):
                 raise CheckFailed("it was given twice, so two daemons could share a directory")
-        except BlockingIOError:
+        except BlockingIOError:  # as expected, the second lock was refused
             with locked(second.fileno(), wait=False):  # now it must be free
                 pass
 
@@ -179,7 +181,8 @@ def _two_daemons(folder: Path) -> None:
             lambda: not processes.is_alive(learner), WAIT_S, "a learner ends with its daemon"
         )
 
-        # Windows may keep a port taken while its old connections linger.
+        # Restart on the same port, to test that it is free at once. Windows may keep a port taken
+        # while its old connections linger.
         flags += ["--no-learner", "--listen", second.address.removeprefix("wss://")]
         second = stack.enter_context(local_peer("second", folder / "b", flags))
         wait_until(lambda: bool(second.call("node.status")["neighbours"]), WAIT_S, "a new link")
