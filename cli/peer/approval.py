@@ -47,6 +47,7 @@ def watch_jobs(target: Target, *, approves: bool, asks: bool) -> None:
     waits. `asks` says that there is a terminal in which to ask.
     """
     if asks:
+        # In a shell's background, a read from the terminal would otherwise suspend the daemon.
         fail_reads_in_background()
     for watch in (_watch_job, _watch_members):
         arguments = watch, target, approves, asks
@@ -66,7 +67,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
     state STOPPED.
     """
     for event in follow(target, prefix="train.state", since=0):
-        # A "gap" means that events were missed.
+        # Look at the job after a "gap" too: it stands for lost events, which may include a stop.
         if event["kind"] != "gap" and event["data"]["state"] != State.STOPPED:
             continue
         with TERMINAL:
@@ -80,6 +81,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 continue
             if not answer.get("unapproved"):  # the reason why the job waits for the owner
                 continue
+            # --approve covers neither a job with code, nor a peer that was restored from a backup.
             if approves and answer.get("code"):
                 print("the job brings code, so it waits for you: gossipctl job approve", flush=True)
                 approves = False
@@ -88,6 +90,7 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
                 approves = False
             if approves:
                 _approve_unasked(target, answer)
+                # Ask if a change of the owner's data still waits for an approval.
                 if asks and (changed := with_further_change(target, answer)):
                     _ask(target, changed)
             elif asks:
@@ -100,9 +103,9 @@ def _watch_job(target: Target, approves: bool, asks: bool) -> None:
 def _watch_members(target: Target, approves: bool, asks: bool) -> None:
     """Ask the owner about members that secure aggregation needs.
 
-    --approve covers members only at the start: in the earliest run that needs them, before its
-    first round, and while too few members count for any sum. This is for a founder that starts with
-    a job. So a restart with the same flags approves no new member.
+    --approve covers members only for a founder that starts with a job, so that a restart with the
+    same flags approves no new member. That takes three conditions: this is the earliest run that
+    needs members, it has no round yet, and too few members count for any sum.
     """
     # The event "circle.lacks" says that the sums need members that the owner has not approved.
     runs: list[str] = []  # those that have needed an approval of members, the earliest first
@@ -128,7 +131,8 @@ def _approve_unasked(target: Target, answer: ShownJob) -> None:
     owner.
     """
     arguments = _unseen_members(answer) | shown_data(answer)
-    if answer.get("is_added"):  # the job has totals, and its last version may have lacked this site
+    # If this site is new in a study, the difference from the last version's totals reveals its own.
+    if answer.get("is_added"):
         print(f"ATTENTION: {ADDED}", flush=True)
     if change := answer.get("data_change"):
         print(f"ATTENTION: {printable_lines(change['text'])}", flush=True)

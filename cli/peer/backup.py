@@ -23,9 +23,7 @@ from cli.tables import pairs, size
 from cli.terminal import elapsed
 from gossipd.system.shell import quote
 
-# The texts that the commands print. {0} is the data directory, and {2} the table of `_listed`. {1}
-# is the quoted data directory, or in DOWNGRADED the folder that keeps the newer data. {3} names the
-# earlier releases.
+# {0}: the data directory; {1}: the same, quoted for a shell; {2}: the table of what to check.
 RESTORED = """restored into {0}
 
 A backup does not know what has changed since it was made:
@@ -36,6 +34,7 @@ Its old daemon must not run any more: two peers cannot have one identity."""
 RESTORED_RELAY = """restored into {0}
 To go on as this relay: gossipd relay --data-dir {1}
 It gets newer members and revocations from its network. Its old process must not run any more."""
+# Here {1} is the folder that keeps the newer data, and {3} names the earlier releases.
 DOWNGRADED = """{0} has the data from before the update again.
 
 They do not know what has changed since:
@@ -154,7 +153,7 @@ def _go_back(data_dir: Path) -> str:
     if not (data_dir / "state.db").exists():
         raise NothingKept(f"{data_dir} is no data directory of gossipd; name it with --data-dir")
     with locked(data_dir):
-        if kept_copies(data_dir):
+        if kept_copies(data_dir):  # otherwise `go_back` returns None, and nothing is to be audited
             audit.note(data_dir, "downgrade")
         went_back = go_back(data_dir)
         if went_back is None:
@@ -164,6 +163,7 @@ def _go_back(data_dir: Path) -> str:
                 " earlier one, use a backup of that time: gossipd restore"
             )
         folder = kept_copies(data_dir)[0].folder  # `go_back` has kept the newer data there
+        # Name the releases that use the format which the data have again.
         version = data_version(data_dir / "state.db")
         releases = " or ".join(name for name in DATA_VERSIONS if DATA_VERSIONS[name] == version)
         named = f" ({releases})" if releases else ""

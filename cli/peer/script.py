@@ -83,12 +83,15 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
                 if signals:
                     raise Interrupted
                 code = run_command(command, daemon.target.socket_path, flags, launcher)
+            # A daemon that this command has started (`is_new`) ends with it. So only then must the
+            # command wait until the other peers no longer need that daemon.
             if code == 0 and not signals:
                 is_done = _end_totals(daemon, signals, display, waits=running.is_new)
                 if running.is_new and not is_done:
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
             _show_final_metrics(daemon, display)
+        # After Ctrl-C, tell the user that the partners go on, and how to rejoin or stop them.
         if signal.SIGINT in (*launcher.interrupts, *signals):
             is_kept = not running.is_new
             if text := after_interrupt(daemon, is_fresh=arguments.fresh, keeps_daemon=is_kept):
@@ -120,8 +123,8 @@ def _expecting_script(target: Target) -> Iterator[None]:
     """Keep a call of the API's method `script.expect` open during the block. This tells the daemon
     that a script is coming, so that the first round waits for it.
 
-    The answer is not read: only an older daemon, which lacks that method, sends one. Raises
-    ControlError.
+    The daemon does not answer while the call is open. An older daemon that lacks the method answers
+    with an error, which is ignored. Raises ControlError.
     """
     request = {"jsonrpc": "2.0", "id": 1, "method": "script.expect", "params": {}}
     headers = {"Content-Type": "application/json", **target.headers()}
@@ -146,6 +149,7 @@ def _end_totals(daemon: Daemon, signals: list[int], display: Display, *, waits: 
     try:
         section = (daemon.call("job.show")["job"] or {}).get("statistics", {})
         for polls in itertools.count():
+            # The call can be repeated. Its answer names the sites that may still need the totals.
             sites = daemon.call("job.end_totals")["waits_for"] if section.get("script") else []
             if signals or not (sites and waits):
                 return bool(section.get("only"))
@@ -170,8 +174,8 @@ def _let_others_finish(daemon: Daemon, signals: list[int], display: Display) -> 
                 display.say(
                     "the others still train, and this peer's last model is mixed; Ctrl-C leaves"
                 )
-            # The script has ended, so it no longer prints what the peer waits for. The short wait
-            # of each round needs no line.
+            # Print what the peer waits for, because the script, which did that, has ended. While
+            # the peer trains, each round has a short wait, which is left out.
             wait = status.get("script_wait") if status["state"] != State.TRAINING else ""
             if wait and polls >= QUIET_POLLS and wait not in printed_waits:
                 printed_waits.add(wait)

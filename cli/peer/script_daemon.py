@@ -90,6 +90,8 @@ def _await_daemon_or_folder(
         except ControlError:
             info = None
         data_dir = _data_dir_of(arguments) if info is None else Path(info["data_dir"])
+        # With no daemon, take the launcher's lock. With a daemon that stops, or whose launcher was
+        # killed (an orphan), go on waiting.
         try:
             if info is None:
                 stack.enter_context(lifeline.as_launcher(data_dir))
@@ -139,8 +141,8 @@ def _new_daemon(
         for value in argument if isinstance(argument, list) else [argument]:
             if value is not None:
                 flags.append(f"--{name.replace('_', '-')}={value}")
-    # Warnings that are events are held back, and shown only if the start fails. Otherwise the
-    # launcher gets them from the API later.
+    # Some warnings in the daemon's log are also events, which the launcher later gets from the API.
+    # So hold these back, and show them only if the start fails.
     early_events: list[str] = []
 
     def on_waiting(warnings: list[LogWarning]) -> None:
@@ -159,6 +161,7 @@ def _new_daemon(
         for sentence in early_events:
             display.warn(sentence)
         raise ControlError(REFUSED, str(error)) from None
+    # `facts` is the JSON object that the daemon has printed when it was ready.
     daemon = Daemon(locate(socket_path=started.facts["control"][0].removeprefix("unix:")))
     try:
         yield ScriptDaemon(daemon, started.log)
@@ -166,7 +169,7 @@ def _new_daemon(
         try:
             _stop(started.process, daemon, started.log, display)
         finally:
-            end_process(started.process)
+            end_process(started.process)  # by signals, if it still runs
 
 
 def _stop(

@@ -2,6 +2,7 @@
 
 The daemon's settings come from flags, environment variables and a configuration file. The data
 directory also remembers some settings, which the next start recalls (`daemon.config.remembered`).
+A `Start` has the resulting `config`, and in `recalled` a line of text for each recalled setting.
 """
 
 from __future__ import annotations
@@ -140,6 +141,7 @@ def _start(arguments: argparse.Namespace) -> int:
 
     from cli.launcher.lifeline import as_daemon
 
+    # This block stops the daemon when its launcher has ended.
     with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
         return _run_daemon(arguments, start, job)
 
@@ -161,7 +163,7 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
     gc.freeze()
     gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
-    if job is not None and (warning := weakness(job)):
+    if job is not None and (warning := weakness(job)):  # settings that are allowed, but work badly
         logging.getLogger("gossipd").warning("%s", warning)
     ready = _announcer(arguments, start)
     try:
@@ -215,7 +217,8 @@ def recalled(arguments: argparse.Namespace) -> Start:
 def _reload(arguments: argparse.Namespace, first: Start) -> Config:
     """Read the configuration again after SIGHUP. Raises SchemaError.
 
-    The new settings are remembered too, so that a later backup contains their limits.
+    `first` is the daemon's original start. Unless the data directory has changed, the new settings
+    are remembered there too, so that a later backup contains the new privacy limits.
     """
     from dataclasses import replace  # imported here: --help should not wait for it
 
