@@ -89,9 +89,10 @@ def waits_for_owner(answer: ShownJob) -> bool:
 
 def on_growth(answer: ShownJob) -> str:
     """Warn that a standing approval of a closed study also covers added records, which its totals
-    can reveal. Returns '' for other jobs.
+    can reveal.
 
-    In an open study, a standing approval covers any change of the records, and not only additions.
+    Returns '' for other jobs. The warning would be wrong for an open study, where a standing
+    approval covers any change of the records, and not only additions.
     """
     is_closed = answer["job"].get("study", {}).get("closed")
     return GROWTH if answer.get("totals") and is_closed else ""
@@ -123,7 +124,7 @@ def shown_members(answer: ShownJob) -> ApprovalParams:
 
 def open_threshold(answer: ShownJob) -> LowerThreshold | None:
     """Return the study's request for a lower threshold for small cells, if the owner still has to
-    decide on it; otherwise None.
+    decide on it; otherwise None. It is too late once the run has begun with the owner's threshold.
     """
     request = answer.get("lower_threshold")
     return request if request and answer["unapproved"] and not request["is_too_late"] else None
@@ -170,7 +171,8 @@ def code_to_read(brought: BroughtCode, risk: str = CODE) -> str:
 
 
 def _sandbox_lines(brought: BroughtCode) -> list[str]:
-    not_prevented = brought["not_prevented"]
+    """Say what the job's code can and cannot do on this machine."""
+    not_prevented = brought["not_prevented"]  # what the sandbox cannot keep it from doing
     gaps_sentence = f"This machine cannot keep it from {' and '.join(not_prevented)}."
     if NOT_CONFINED in not_prevented:
         return [f"{gaps_sentence} It can do all that you can."]
@@ -189,7 +191,8 @@ def _sandbox_lines(brought: BroughtCode) -> list[str]:
 def terms(answer: ShownJob, neighbours: int, *, on_page: bool = False) -> dict[str, Lines]:
     """Return the labelled lines that the owner is asked to approve, by the title of each section.
 
-    `neighbours` is this peer's current number of neighbours.
+    `neighbours` is this peer's current number of neighbours. `on_page` selects the form for the
+    browser, which lists all columns.
     """
     job = answer["job"]
     leader = f"{answer.get('author_name') or 'a member'} ({(answer['author'] or '')[:SHORT]})"
@@ -341,6 +344,7 @@ def _column_lines(
     """List the columns that the model predicts, and at most `max_inputs` of its inputs. Leave out
     the `unmeasured` inputs, which this owner's data lack.
     """
+    # UNSEEN are the kinds of columns that a model does not read.
     used = {name: column for name, column in columns.items() if column.get("kind") not in UNSEEN}
     predicted = [name for name, column in used.items() if column.get("predict")]
     input_names = [name for name in used if name not in predicted and name not in unmeasured]
@@ -372,6 +376,7 @@ def lacking(answer: ShownJob) -> str | None:
     has_regression = statistics.get("regression", "none") != "none"
     lacks_regression_term = any(name in regression_terms for name in missing_names)
     text = f"{', '.join(missing_names)}: not measured here"
+    # A regression uses only complete rows, and this site then has none.
     if has_regression and lacks_regression_term:
         text += f", so {without_complete_rows(is_secure=bool(answer.get('sums')))}"
     return text
@@ -386,7 +391,8 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
     if changes is None or (not changes and answer.get("data_change")):
         return None
     if answer["job"].get("study", {}).get("sites"):
-        # In a study, leave out the settings that change whenever the job is repeated.
+        # In a study, leave out the settings that change whenever the job is repeated. An earlier
+        # release sends no `changed_keys`, so nothing is left out then.
         keys = answer.get("changed_keys") or changes
         changes = [text for key, text in zip(keys, changes, strict=True) if key not in REPEAT_KEYS]
     more = len(changes) - MAX_CHANGES
@@ -397,8 +403,8 @@ def _changes_since_approval(answer: ShownJob) -> str | None:
 
 
 def _study_lines(study: dict[str, Any] | None) -> Lines:
-    """Describe the study. The leader's texts are escaped and stay on one line each, so that they
-    cannot imitate other lines."""
+    """Describe the study. Each text of the leader stays on one line, so that it cannot imitate
+    other lines. The caller has escaped its line breaks, which become spaces in the purpose."""
     study = study or {}
     return [
         ("study", study.get("title") or None),

@@ -68,8 +68,8 @@ def warnings(answer: ShownJob) -> list[str]:
     job = answer["job"]
     change = answer.get("data_change")
     sentences = [change["text"] if change else None]
-    # The owner has declined this job or withdrawn from it. `outside` means that the job is a closed
-    # study without this site.
+    # `withdrawal` is "declined", "withdrawn" or ''. `outside` means that the job is a closed study
+    # without this site.
     if kind := answer.get("withdrawal"):
         effect = "the founder can add it again" if answer.get("outside") else "it takes part"
         sentences.append(f"Your site has {kind}. If you approve, {effect}.")
@@ -87,12 +87,12 @@ def warnings(answer: ShownJob) -> list[str]:
         sentences.append(ADDED)
     if sites := answer.get("other_group"):
         sentences.append(OTHER_GROUP.format(", ".join(sites)))
-    if reason := answer.get("no_regression"):
+    if reason := answer.get("no_regression"):  # why the job's regression is not expected to work
         sentences.append(f"{reason[0].upper()}{reason[1:]}.")
     sentences.append(_free_text(job))
     sentences.append(lacking(answer))
     if base := answer.get("base"):
-        sentences.append(base.get("lacks"))
+        sentences.append(base.get("lacks"))  # what this machine lacks to run it
     return [sentence for sentence in sentences if sentence]
 
 
@@ -121,6 +121,7 @@ def _stored_hashes(answer: ShownJob) -> str:
     """Mention the hashes of records that gossipd stores (`daemon.storage.record_hashes`). It stores
     none of a script's data."""
     job = answer["job"]
+    # `private_data` names the owner's data that the job reads. The source OWN asks for such data.
     uses_own_data = answer["private_data"] or job["data"]["source"] == OWN
     return KEEPS_HASHES if uses_own_data and job["model"]["name"] != "script" else ""
 
@@ -200,7 +201,7 @@ def _weights(answer: ShownJob) -> str:
         f". Noise limits what it reveals about one record (ε = {privacy['epsilon']:g}; smaller"
         " protects more)."
     )
-    # The data group several records by person, but ε is a bound for a single record.
+    # ε is a bound for one record, so warn if the data may have several records of one person.
     if group_column(job["data"].get("columns") or {}) or job["data"].get("groups"):
         text += " A person with several records is protected less."
     return text
@@ -280,6 +281,7 @@ def _changes(answer: ShownJob) -> list[str]:
     """Say what differs from the job that the owner approved last."""
     # A study has `amendments`: its changes, already worded for an owner.
     if amendments := answer.get("amendments"):
+        # If only the sites have changed, say so. REPEAT_KEYS change with every repeat anyway.
         amended = set(answer.get("changed_keys", ())) - REPEAT_KEYS
         if "study.sites" in amended and amended <= SITE_KEYS:
             return [*amendments, "The study is run again; nothing else in its plan has changed."]
@@ -318,13 +320,14 @@ def _changes(answer: ShownJob) -> list[str]:
 
 
 def _rank_of_change(key: str) -> list[bool]:
+    """Return a sort key that puts DECISIVE_SECTIONS first, in their order."""
     return [not key.startswith(section) for section in DECISIVE_SECTIONS]
 
 
 def _use_of_data(answer: ShownJob) -> str:
     data = answer["job"]["data"]
     columns = data.get("columns") or {}
-    # `unmeasured` are the columns that this site's data lack.
+    # A model does not read columns of the kinds UNSEEN, and this site's data lack the `unmeasured`.
     used = [name for name, column in columns.items() if column.get("kind") not in UNSEEN]
     outcomes = [name for name in used if columns[name].get("predict")]
     inputs = [name for name in used if name not in (*outcomes, *answer.get("unmeasured", ()))]

@@ -3,6 +3,9 @@
 The most important thing comes first: this site's withdrawal, a collapse of the model, a serious
 finding of the doctor, a site that is missing from the finished model, and last the state of the
 job.
+
+A headline has a tone ("good", "quiet" or "attention") and a message. Less important news is
+appended to that message's remedies, as one sentence (`as_sentence`).
 """
 
 from __future__ import annotations
@@ -95,8 +98,9 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
         return state_headline
     progress = job.local.progress
     message = after_collapse(collapse.message, progress)
-    # Append the other news to the collapse. While the job trains or is finished, its usual headline
-    # would judge the model's quality a second time, so append only the news about other peers.
+    # Usually the headline that there would be without the collapse is appended. But while the job
+    # trains or is finished and has no serious problem, that headline would judge the model a second
+    # time. Then append only news about other peers: their final models, or a problem with them.
     if progress.state not in (State.TRAINING, State.FINISHED) or _serious_problem(node, job):
         message = message.with_remedies(as_sentence(state_headline.message))
     elif progress.state is State.FINISHED:
@@ -107,6 +111,8 @@ def _most_important(node: Node, job: LocalJob) -> Headline:
 
 
 def _headline_without_collapse(node: Node, job: LocalJob) -> Headline:
+    """Return a serious problem, or else the job's headline with the warnings about its data. A site
+    that is missing from the finished model comes before the job's headline."""
     if problem := _serious_problem(node, job):
         return Headline("attention", as_sentences(problem))
     state_headline = _job_headline(job)
@@ -174,6 +180,7 @@ def _job_headline(job: LocalJob) -> Headline:
         return Headline("attention", as_sentences(unapproved.message))
     if progress.state in (State.WAITING, State.OFF) and (awaited := awaited_sites(job)):
         return Headline("attention", awaited)
+    # What remains is the study's totals, a missing base, and a stalled peer or round (`hold_up`).
     if study_news := study_headline(job):
         return study_news
     if progress.status.reason_code == NO_BASE:  # this peer lacks the pretrained model
@@ -191,7 +198,7 @@ def _state_headline(job: LocalJob) -> Headline:
     match progress.state:
         case State.TRAINING:
             return concern(job) or _while_training(job)
-        case State.WAITING if progress.start.awaited:
+        case State.WAITING if progress.start.awaited:  # members still compute their features
             return Headline("quiet", Message(f"Training waits: {progress.reason}.", AWAITED))
         case State.WAITING:
             return waiting(job)
@@ -207,7 +214,7 @@ def _state_headline(job: LocalJob) -> Headline:
             return Headline("quiet", NO_LEARNER)
         case State.NO_SCRIPT:
             return Headline("attention", Message("This peer waits for its script.", reason))
-        case _:
+        case _:  # FAILED
             failure_text = f"{_subject(job)} does not work at this"
             return Headline(
                 "attention", Message(f"{failure_text} peer.", reason, page=f"{failure_text} site.")
@@ -230,8 +237,8 @@ def _needs_other_sites(job: LocalJob) -> bool:
 
 
 def _held_up_by_withdrawal(job: LocalJob) -> Message | None:
-    """Name the sites that have declined or withdrawn, if the training or the study's totals still
-    lack them.
+    """Name the sites that have declined or withdrawn, and say what follows for the training or the
+    study's totals. Returns None if nothing follows, or another warning matters more.
     """
     progress = job.local.progress
     withdrawn = withdrawn_sites(job)

@@ -43,10 +43,11 @@ READ_AGAIN = Remedy(
 def examine_job(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Yield the findings about this peer's own training."""
     yield training(job)
+    # A stalled peer or round, stragglers, and slow lines.
     delays = hold_up(job), slower_peers(job), slow_transfers(job)
     yield from filter(None, (*delays, _final_model_finding(job)))
     yield from _secure_sum_findings(job)
-    if (budget_warning := unlimited(job)) is not None:
+    if (budget_warning := unlimited(job)) is not None:  # later versions may spend any ε
         yield Finding("privacy", "note", budget_warning)
     yield from data_cautions(job)
     yield from _base_findings(job)
@@ -62,6 +63,7 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
     """Yield the warnings about the data that do not stop the job."""
     for subject, warning in job.extension.warnings().items():
         yield Finding(subject, "note", warning)
+    # The columns whose matching the owner has not confirmed.
     if columns := unconfirmed(job.config.data.matchings.get(job.name, {})):
         remedy = Remedy(
             "Check and confirm it: gossipd data check FILE --job JOB --accept.",
@@ -72,7 +74,8 @@ def data_cautions(job: LocalJob) -> Iterator[Finding]:
 
 
 def examine_partners(node: Node, job: LocalJob) -> Iterator[Finding]:
-    """Report which members cannot train the job, and which metrics this peer withholds."""
+    """Report which members do not or may not train the job, and which metrics this peer withholds
+    from them."""
     yield from left_out(job)
     yield from _preprocessing_findings(job)
     yield from _older_members(node, job)
@@ -88,6 +91,7 @@ def failing_learner(progress: Progress) -> Finding | None:
 
 
 def _other_jobs(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Yield the problems of the other jobs that this peer trains."""
     for other in node.catalogue.trained():
         if other is job:
             continue
@@ -127,6 +131,7 @@ def read_again(job: LocalJob) -> Remedy | str:
     reveal them. The owner can avoid that by undoing the change, or by adding more records.
     """
     change = job.extension.data_change
+    # "records" is how many records differ; None if that is unknown.
     if change is None or change["records"] is None or not job.board.waits_only_for_records:
         return ""
     return READ_AGAIN
@@ -201,7 +206,8 @@ def _base_findings(job: LocalJob) -> Iterator[Finding]:
     # While the peer is starting or has failed, the function `training` reports the missing base.
     elif job.local.progress.state not in (State.STARTING, State.FAILED):
         message = arrival.problem or Message(progress_of(arrival))
-        # This peer has submitted the job, so the others may have no other source for the model.
+        # If this peer has submitted the job (`is_own`), it may be the others' only source of the
+        # base. A problem here then blocks them too.
         blocks_others = arrival.problem and job.base.is_own
         yield Finding("base", "problem" if blocks_others else "note", message)
     for peer in sorted(arrival.neighbours.refused):
@@ -247,7 +253,7 @@ def left_out(job: LocalJob) -> list[Finding]:
     """
     local = job.local
     messages = []
-    not_expected = not_awaited(job)
+    not_expected = not_awaited(job)  # the members whose absence from a study is intended
     for peer, why in sorted(job.left_out.members().items()):
         if peer != local.overlay.my_id and peer not in not_expected:
             messages.append(Message(reasons.about(local.name_of(peer), why)))
@@ -261,9 +267,9 @@ def left_out(job: LocalJob) -> list[Finding]:
 def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
     """Yield the members whose release is too old to read the job.
 
-    That is a problem while training lacks them. In the first job, all members are expected to
-    train. In an added job, members choose whether they train, so they are lacking only while it
-    waits.
+    That is a problem while training lacks them, unless it waits for the owner to approve members
+    anyway. The first job expects all members, so it lacks them while it trains or waits. Members
+    choose whether they train an added job, so that lacks them only while it waits.
     """
     states_that_lack_members = (State.WAITING,) if job.id else (State.WAITING, State.TRAINING)
     is_problem = (
@@ -276,6 +282,7 @@ def _older_members(node: Node, job: LocalJob) -> Iterator[Finding]:
 
 
 def _silent_members(node: Node, job: LocalJob) -> Iterator[Finding]:
+    """Yield the members that have not announced their release, which may be too old for the job."""
     for peer, why in perhaps_too_old(node, job).items():
         name = job.local.name_of(peer)
         text = f"{name} has not told its version; if that is {EARLIER_RELEASES}, {why}"

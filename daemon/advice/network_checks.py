@@ -29,7 +29,7 @@ def examine_connections(node: Node) -> Iterator[Finding]:
     for conflict in node.overlay.version_conflicts():
         yield Finding("versions", "problem", Message(conflict.found, conflict.remedy))
     yield from examine_dials(node)
-    if node.signer is not None:
+    if node.signer is not None:  # None with plain links, which stay on this machine
         yield reach(node)
         yield from _check_relays(node)
         yield _check_router(node)
@@ -83,7 +83,7 @@ def reach(node: Node) -> Finding:
         )
     if not overlay.is_hidden:
         return Finding("reach", "ok", Message("other members can dial this peer"))
-    # This peer is hidden. That is fine if a member passes on connections to it.
+    # This peer is hidden. That is fine if other members (`me.relays`) pass on connections to it.
     names = [entry.name for relay in me.relays if (entry := overlay.table.get(relay)) is not None]
     if names:
         text = f"other members cannot dial this peer; they reach it through {' and '.join(names)}"
@@ -179,13 +179,14 @@ def _check_relays(node: Node) -> Iterator[Finding]:
         else:
             message = Message(f"no link to {listed}", "the finding “dial” gives the cause")
         has_another = any(map(table.is_live, table.relays))
-        if has_another and node.credentials.may_enrol:
+        if has_another and node.credentials.may_enrol:  # only an issuer can remove a relay
             commands = "; ".join(f"gossipctl relay remove {peer}" for peer in name_by_id)
             message = message.with_remedies(Remedy(f"or: {commands}", page=""))
         yield Finding("relays", "note" if has_another else "problem", message)
 
 
 def _check_router(node: Node) -> Finding:
+    """Report whether the router forwards a port to this peer, and whether that matters."""
     router = node.router
     port = split_address(node.overlay.address)[1]
     if not port:
@@ -222,6 +223,8 @@ def _slow_starts(node: Node) -> Iterator[Finding]:
     training rounds.
     """
     links = node.overlay.links.values()
+    # `cold_round_trip_s` is a link's round-trip time if TCP falls back on it, and otherwise 0. With
+    # the congestion control BBR, it does not fall back.
     slow_start_count = sum(cold_round_trip_s(link.socket.stream) >= FAR_S for link in links)
     if not slow_start_count:
         return

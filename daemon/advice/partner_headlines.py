@@ -53,13 +53,15 @@ def concern(job: LocalJob) -> Headline | None:
     """Return the most important problem with other peers while training goes on."""
     if separation := cut_off(job):
         return separation
-    delay = hold_up(job)
+    delay = hold_up(job)  # a stalled peer, or a round that has waited unusually long
     other_problem = as_sentences(delay.message) if delay else None
     progress = job.local.progress
-    if progress.results.merged is not None:
+    if progress.results.merged is not None:  # once the merge has begun, only a delay matters
         return Headline("attention", other_problem) if other_problem else None
     other_problem = other_problem or _left_out(job)
-    # A member may be absent for the whole run, and that must not hide this peer's own warning.
+    # Append this peer's own warning, because the other problem may last for the whole run, and
+    # would hide it. This is not done if the last round mixed no other peer's model
+    # (`alone_rounds`).
     if other_problem and progress.warnings and not progress.health.alone_rounds:
         other_problem = other_problem.with_remedies(as_sentence(progress.warnings[0]))
     message = (
@@ -71,6 +73,7 @@ def concern(job: LocalJob) -> Headline | None:
 def _many_away(job: LocalJob) -> Message | None:
     """Report that this peer is the only one that trains, or that at least half of the others are
     away."""
+    # `count_others` includes the members that are away. `count` does not, and includes this peer.
     others = job.local.trainers.count_others()
     away = absences(job.local)
     if away and job.local.trainers.count() == 1:
@@ -96,8 +99,8 @@ def _incompatible_neighbour(job: LocalJob) -> Message | None:
     """
     own_state = job.local.train_state()
     for peer, state in sorted(job.local.view.states().items()):
-        # Models with such a difference usually do not `fit`, and are not mixed. But they do fit in
-        # a run that was begun by a release without these checks.
+        # Skip the neighbours whose models are not mixed. Usually that includes all with such a
+        # difference, but not in a run that was begun by a release without these checks.
         if state.run != own_state.run or not own_state.fits(state):
             continue
         name = job.local.name_of(peer)
@@ -148,10 +151,11 @@ def _left_out(job: LocalJob) -> Message | None:
 
 def _harmful_neighbour(job: LocalJob) -> Message | None:
     """Name a neighbour whose model makes this peer's worse."""
-    # These do not include the neighbours that the owner has blocked.
+    # `influence` has the measured effect of each partner's model on this peer's held-out loss. Keep
+    # only the present neighbours, which do not include those that the owner has blocked.
     neighbours = job.local.view.states()
     judged = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
-    for peer in harmful(judged):
+    for peer in harmful(judged):  # only the first one is named
         name = job.local.name_of(peer)
         peer_id = job.local.sites.names().shortest_id(peer)
         return Message(
@@ -173,6 +177,7 @@ def waiting(job: LocalJob) -> Headline:
     posted = job.board.posted
     assert posted is not None
     missing = posted.job.peers_needed - job.local.trainers.count_ready()
+    # Whether this peer waits for the work of certain members, and not for more members.
     has_awaited_members = bool(job.local.progress.waits.awaited)
     if missing <= 0 or has_awaited_members:  # the state's reason says what else training waits for
         waits = as_sentences(job.local.progress.reason.prefixed("Training waits: "))

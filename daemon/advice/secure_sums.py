@@ -121,6 +121,7 @@ def promises(
         sentences += _warn_of_possible_repeats(job)
     elif repeats_among:
         sentences += [REPEATS, f"So {HALTS}"]
+        # If the job allows smaller sums than that of all members, advise to require all.
         if smallest < repeats_among <= MAX_MEMBERS:
             sentences.append(NEED_ALL.format(members=repeats_among))
     if job.trains_script:
@@ -138,7 +139,8 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
     # does not tell how many records a round covers.
     if job.privacy.active or job.trains_script or training.round_s:
         return []
-    # `passes` is the number of passes over the records in the whole run.
+    # Updates repeat for any number of records if a round has whole epochs, or on average nearly
+    # one. `passes` is the number of epochs in the whole run.
     if training.local_epochs or training.passes >= MAX_DRAWN_FRACTION * training.rounds:
         return [REPEATS, f"So {HALTS}"]
     # A round draws local_steps × batch_size records, and repeats if these are at least
@@ -150,7 +152,7 @@ def _warn_of_possible_repeats(job: Job) -> list[str]:
 def _warn_of_large_weights(records: Mapping[str, int], me: str, smallest: int) -> Iterator[str]:
     """Warn if this peer, or the member with the most records, could have over half of the weight in
     a sum. The worst case is a smallest group whose other members have the fewest records."""
-    if me not in records or len(records) < smallest:
+    if me not in records or len(records) < smallest:  # too little is known, so warn in general
         yield DOMINANT_MEMBER
         return
     for name in dict.fromkeys((me, max(records, key=records.__getitem__))):
@@ -173,7 +175,7 @@ def described(job: LocalJob) -> SecureSums | None:
         return None
     approvals = local.approvals
     keeper = job.approval_keeper
-    sums = local.progress.sums
+    sums = local.progress.sums  # how this run's sums have gone so far, or None
     shown = keeper.shown()  # the members that an approval would name now
     # No member counts while this peer has not approved the job, refuses it, or does not train it.
     is_inactive = bool(job.board.unapproved or posted.refused) or not job.is_trained
@@ -199,8 +201,9 @@ def described(job: LocalJob) -> SecureSums | None:
     # would count only after another approval. `approvals.named` are the approved members, or None
     # while the approval is open.
     new = shown if is_inactive else shown - (approvals.named or counting)
-    # If updates repeat, even an approved member is new if it was not in the last sum, and could be
-    # in the next.
+    # `last_sum_members` is empty unless updates repeat. Then even an approved member is new if it
+    # was not in the last sum, but could be in the next: it is live (`possible`), and trains the
+    # job.
     if last_group := keeper.last_sum_members():
         new |= ((shown - last_group) & keeper.possible()) - approvals.not_training
     question = ""
@@ -220,7 +223,8 @@ def described(job: LocalJob) -> SecureSums | None:
 
 
 def _repeats_among(job: LocalJob, counting: frozenset[str]) -> int | None:
-    """Return the argument `repeats_among` of `promises` for the current run."""
+    """Return the number of members that count if this peer's update repeats, 0 if it does not, and
+    None if that is not known yet."""
     sums = job.local.progress.sums
     if sums is not None and sums.repeats and counting:
         return len(counting)
@@ -289,7 +293,7 @@ def _approval_prompt(
     job: LocalJob, shown: frozenset[str], new: frozenset[str], smallest: int
 ) -> str:
     """Build the prompt that lists the members to approve. It shows their ids too, because a member
-    can take any name."""
+    can take any name. `new` are those of the `shown` members that do not count yet."""
     departed = job.approval_keeper.departed()
     shown = shown - departed
     new = new - departed
