@@ -1,12 +1,13 @@
 """Serves the HTTP path `/average`, with which programs at several members average their tensors.
 
 This module checks the parameters and the limits that this peer's owner has set, and moves the
-tensors. `daemon.averaging` computes the mean.
+tensors. `daemon.averaging` computes the mean. Programs that call with the same *key* get the
+same mean. A key can be used again, and its means are numbered from 1.
 
 Rules kept here:
 - a call is in the audit log before any member hears of it;
 - a client that disconnects ends its call;
-- an error is answered with a JSON-RPC error object and the status REFUSED, as in
+- an error is answered with a JSON-RPC error object and the HTTP status REFUSED (422), as in
   `daemon.control.transfers`.
 """
 
@@ -60,7 +61,7 @@ class Parameters(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Once `min_peers` have called, others have this many seconds to call too.
     grace: Annotated[float, msgspec.Meta(ge=0, le=WEEK_S)] = GRACE_S
     peers: list[str] | None = None  # the names or ids of those that may take part; None for all
-    masked: bool = False
+    masked: bool = False  # whether to use secure aggregation
     # The number of the mean from which the caller has computed its tensors. If the key has had a
     # later mean, the call fails as late.
     after: Annotated[int, msgspec.Meta(ge=0, le=MAX_AFTER)] | None = None
@@ -81,7 +82,8 @@ AUDIT = Audit(shows=("members", "masked", "keep"), is_repeated=True)
 async def serve(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
-    """Answer a GET or POST of /average. The caller has the admin right. Raises NotAdmitted."""
+    """Answer a POST, which takes part in an average, or a GET, which fetches a key's last mean. The
+    server has checked that the client has the admin right. Raises NotAdmitted."""
     if scope["method"] == "GET":
         await _serve_last_mean(node, auditor, scope, receive, send)
         return
@@ -110,11 +112,12 @@ async def _serve_last_mean(
     node: Node, auditor: Auditor, scope: dict[str, Any], receive: Receive, send: Send
 ) -> None:
     """Answer with the last mean of a key, or with the status 204 if the key has had no mean."""
-    await Upload(receive).finish()
+    await Upload(receive).finish()  # reads the end of the request
     try:
         parameters = _parameters(scope["query_string"], LookupParameters)
         async with auditor.recorded("average.fetch", "", {"members": parameters.peers}, AUDIT):
             with _reporting_failure(node, parameters.key):
+                # A peer with a closed study refuses a call that does not name its members.
                 node.catalogue.averages.policy().check_members(is_named=bool(parameters.peers))
                 peers = await _resolve_members(node, parameters.peers, timeout_s=parameters.timeout)
                 lookup = Lookup(parameters.key, peers, parameters.timeout)
@@ -162,6 +165,7 @@ async def _compute_response(
         """Read the tensors into the memory that `average` has allocated for them. `layout` and
         `nursery` are set below, before `average` calls this.
         """
+        # `values` has the tensors in another order than the file, so each is read into its slice.
         await body.read_values([values[place] for place in layout.places_in_file_order])
         # Watching for a disconnect reads from the same connection, so it can begin only now.
         nursery.start_soon(cancel_on_disconnect, receive, nursery.cancel_scope)

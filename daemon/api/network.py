@@ -53,8 +53,8 @@ async def revoke(
         raise refused("only the founder and issuers revoke: ask one of them")
     if len(reason) > MAX_REASON or not reason.isprintable():
         raise refused(f"the reason must be printable, {MAX_REASON} characters at most")
-    # The founder may also name a peer that the members have forgotten, by its full id. That peer's
-    # key is still valid until it is revoked.
+    # The founder may also name a peer by its full id if it is neither a member nor a former member
+    # here. Such a *forgotten* peer still has a valid key until it is revoked.
     forgotten = _id_in(peer) if credentials.is_founder else ()
     revoked = peer_named(node.catalogue.member_names(with_relays=True, ids=forgotten), peer)
     # The entry is None for a forgotten peer.
@@ -65,7 +65,7 @@ async def revoke(
     revocation = signer.revocation(revoked, reason, entry)
     # The founder signs with the authority's key, and so can revoke anybody. Another issuer can
     # revoke only the members that it has certified.
-    if credentials.authority_key is not None:
+    if credentials.authority_key is not None:  # `seal` replaces this peer's own signature
         revocation = seal(revocation, credentials.authority_key, signer.network, chain=())
     elif entry is None or node.overlay.my_id not in read_chain(entry.chain).issuers:
         raise refused("an issuer revokes only members that it certified: ask the founder")
@@ -109,10 +109,10 @@ async def _submit_again(node: Node, revoked: str) -> JobsOfRevoked:
     first = node.catalogue.first
     if first.posted is None or first.posted.brief()["author"] != revoked:
         return {"submitted": ""}
-    if first.posted.job.privacy.active:
+    if first.posted.job.privacy.active:  # a new run would spend another ε
         return {"submitted": "", "warning": NEW_BUDGET}
-    # Submitting the job would approve it without the owner's consent. The same holds for its
-    # request for a lower threshold for small cells.
+    # Submitting a job counts as approving it, together with any lower threshold for small cells
+    # that it asks for. That must not happen without the owner's consent.
     if first.board.unapproved or asked_threshold(first.posted.job):
         return {"submitted": "", "warning": JOBLESS.format(error="that needs your approval")}
     try:
@@ -179,8 +179,8 @@ async def rotate_key(node: Node, /) -> RotatedKey:
     successor = await node.successor()
     if had_links:
         await successor.first_neighbour()
-    # `restarting` is kept for clients of the first release, which answered before the restart was
-    # complete.
+    # The restart is over by now. `restarting` is only kept for clients of the first release, whose
+    # daemon answered before it.
     return {"before": old, "peer": new, "spelled": spelled(new), "restarting": True}
 
 

@@ -80,12 +80,13 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "headline": headline(node, job).to_json(),
         "uptime_s": time.monotonic() - node.started_at,
         "clock": look_at_clock(node).to_json(),
+        # A warning if another daemon runs with a copy of this peer's identity, or ''.
         "duplicate": str(other_daemon(node)),
         "members": len(live),
         "join_error": _join_error(node),
         "reach": reach(node).to_json() if node.signer is not None else None,
         "neighbours": sorted(node.overlay.links),
-        "wanted": sorted(node.overlay.graph.wanted),
+        "wanted": sorted(node.overlay.graph.wanted),  # the members to which it should have links
         "connections": connections(node.overlay),
         "train": progress_of(job),
         "paused": job.local.paused,
@@ -94,6 +95,7 @@ async def status(node: Node, job: LocalJob, /) -> NodeStatus:
         "sums": secure_sums.described(job),
         "unapproved": job.board.unapproved,
         "withdrawal": job.board.withdrawal,
+        # All added jobs.
         "other_jobs": [other.name for other in node.catalogue.shown() if other.id],
         "checkpoint_bytes": await node.store.in_thread(disk_usage, job.config.data_dir),
         "traffic": {
@@ -172,7 +174,7 @@ async def subscribe(
     since: Annotated[int | None, "first send the events after this number, as events.list"] = None,
 ) -> Subscribed:
     """Send events as they happen, as `event` notifications (websocket only)."""
-    if connection is None:
+    if connection is None:  # the client's websocket; None for a call over HTTP
         message = "events.subscribe needs the websocket /rpc; over HTTP use events.list"
         raise RpcError(Code.NEEDS_WEBSOCKET, message)
     cursor = connection.follow(prefix, since)

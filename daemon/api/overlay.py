@@ -84,8 +84,10 @@ def _not_joined(message: Message | str, *, outcome: str = "declined", why: str =
 
 
 async def run_graph_report(rounds: list[Rows], at: int, rule: str, me: str) -> GraphFigures:
-    """Run `graph_report.describe` in a child process that ends with this call, and return its
-    result.
+    """Analyse the graph `rounds[at]` in a child process that ends with this call.
+
+    `rounds` has the graphs of a period's rounds, each as a mapping from a peer to its partners.
+    `rule` names the mixing weights, and the result has those that the peer `me` gives its partners.
 
     Raises OSError if it cannot be started, subprocess.CalledProcessError if it fails.
     """
@@ -106,7 +108,7 @@ async def members(node: Node, job: LocalJob, /) -> list[ListedMember]:
 
     A member that has been absent for a day is left out, unless its certificate has expired."""
     table = node.overlay.table
-    left_out = job.left_out.members() | too_old(node, job)
+    left_out = job.left_out.members() | too_old(node, job)  # by member: why it does not train
     deputy_ids = deputies(node)
     versions = node.catalogue.versions.known()
     return [
@@ -167,7 +169,7 @@ def _trains(job: LocalJob, member: Member) -> str:
     if peer == job.local.overlay.my_id:
         state: str = job.local.progress.state
     elif (reported := job.local.view.state(peer)) is not None:
-        # Use `state` and not `life`, which would show a stalled member as stopped.
+        # Take the state as it was reported. `reported.life` would show a stalled member as stopped.
         state = reported.state
     else:  # only neighbours report their states, so assume that the member trains
         state = State.TRAINING
@@ -207,7 +209,8 @@ async def topology(
     posted = job.posted
     weights_rule = posted.job.gossip.mixing if posted is not None else "metropolis"
     # A round's *phase* is its index within the period. For a small network, build the graphs of all
-    # phases, from which the report computes the spectral gap of the whole period.
+    # phases, from which the report computes the spectral gap of the whole period. For a large one,
+    # build only the wanted graph.
     period = job_graph.topology.period if which == "mixing" else 1
     wanted_phase = (round_number - 1) % period
     phases = range(period) if len(overlay_graph.members()) <= MAX_DENSE else (wanted_phase,)
@@ -219,11 +222,12 @@ async def topology(
     # `weights` has this peer's partners. The robust rule sees only those that are not blocked.
     unblocked = sum(not job.local.trust.blocks(peer) for peer in figures["weights"])
     table = node.overlay.table
-    choice = job_graph.choice
+    choice = job_graph.choice  # the job's topology: its name and its degree
     names = {p: job.local.sites.name_in(entry) for p in graphs[0] if (entry := table.get(p))}
     return {
         "peer": job_graph.me,
         "graph": which,
+        # The overlay links each member to its two neighbours on each of several hash rings.
         "topology": choice.name if which == "mixing" else "expander",
         "degree": choice.degree if which == "mixing" else 2 * MEMBERSHIP_RINGS,
         "round": round_number,
@@ -268,7 +272,8 @@ async def join(
 
 
 async def _connect(node: Node, address: str, *, has_ticket: bool) -> JoinedNetwork:
-    """Connect to a member of this peer's own network at `address`. Raises RpcError."""
+    """Connect to a member of this peer's own network at `address`. `has_ticket` says that the
+    address is from a ticket, so that an error need not advise to get one. Raises RpcError."""
     _check_not_revoked(node)
     try:
         split_address(address)
@@ -289,6 +294,7 @@ async def _connect(node: Node, address: str, *, has_ticket: bool) -> JoinedNetwo
 
 
 async def _join_at_any(node: Node, addresses: tuple[str, ...]) -> JoinedNetwork:
+    """Try a ticket's addresses in order. If all fail, raise the RpcError of the last one."""
     for address in addresses[:-1]:
         with suppress(RpcError):
             return await _connect(node, address, has_ticket=True)
@@ -320,7 +326,7 @@ async def _join_by_ticket(node: Node, text: str) -> JoinedNetwork:
     # A member with a valid certificate needs only the ticket's addresses. But if a job has a
     # roster, the ticket may also certify this member for a site.
     if is_same_network and not needs_ticket(node.credentials, is_revoked=is_revoked):
-        if node.site_tickets.listed():
+        if node.site_tickets.listed():  # the sites on the jobs' rosters
             return await _join_as_site(node, ticket)
         return await _join_at_any(node, ticket.addresses)
     if node.signer is None:
@@ -383,6 +389,7 @@ async def _join_as_site(node: Node, ticket: Ticket) -> JoinedNetwork:
         warning = f"the ticket gives this peer no site: {error}"
     except OSError as error:
         raise _not_joined(f"the certificate cannot be stored: {error}") from None
+    # The ticket has given no new site. Warn of that, unless this peer has a site of a roster.
     answer = await _join_at_any(node, ticket.addresses)
     if credentials.site in node.site_tickets.listed():
         return answer | {"site": credentials.site}

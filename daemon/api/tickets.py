@@ -159,7 +159,8 @@ async def cancel(
 
 
 def _registrar(node: Node) -> Registrar:
-    """Return the node's registrar. Raises RpcError in a network without certificates."""
+    """Return the part of the node that makes and keeps tickets. Raises RpcError in a network
+    without certificates."""
     if node.registrar is None:
         raise refused(PLAIN)
     return node.registrar
@@ -170,10 +171,11 @@ async def _with_open_port(node: Node, *, remote: bool) -> Node:
     says that the newcomer is on another machine. Raises RpcError.
     """
     address = node.overlay.address
-    if address == NOWHERE:  # it does not listen
+    # A peer that does not listen is either outbound only and stays so, or was started by
+    # `gossipd open` and begins to listen now.
+    if address == NOWHERE:
         if node.config.overlay.outbound_only:
             return node
-        # A daemon that `gossipd open` has started does not listen yet.
         await node.listen_for_others("*" if remote else "127.0.0.1")
         return await node.successor()
     if remote and is_loopback(split_address(address)[0]):
@@ -213,8 +215,8 @@ async def _addresses_and_warning(node: Node) -> tuple[tuple[str, ...], Message]:
     # This peer does not listen, so the ticket has only other members' addresses.
     if node.overlay.address == NOWHERE:
         return addresses, NO_MESSAGE
-    # `min` gives the sort key of the most public address. If even that is loopback or private, all
-    # are.
+    # `_public_first` gives (is_loopback, is_private), so `min` finds that pair for the most public
+    # address. If even that address is loopback or private, all are.
     is_loopback_only, is_private_only = min(map(_public_first, addresses))
     if is_loopback_only:
         return addresses, LOCAL_TICKET
@@ -248,7 +250,7 @@ def ticket_addresses(node: Node) -> tuple[str, ...]:
     """
     own = sorted(node.overlay.members.me.own_addresses, key=_public_first)
     relays = sorted(relay_addresses(node.overlay.table), key=_public_first)
-    # The relays leave room for one of this peer's addresses.
+    # Cut the relays' addresses, so that at least one of this peer's fits in.
     addresses = (*relays[: MAX_ADDRESSES - 1], *own, *_others(node))
     return tuple(address for address in addresses if address != NOWHERE)[:MAX_ADDRESSES]
 
