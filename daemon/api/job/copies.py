@@ -6,9 +6,9 @@ Rules kept here:
 - only files that gossipd has named itself are deleted, so the owner's own files never are;
 - a copy stays while another job in which this peer takes part uses it, or the owner has chosen it
   for a job that is not submitted or not joined;
-- totals that differ from earlier ones by only a few records would reveal these, and gossipd needs
-  the hashes to notice that. So if any totals were sent, the store first notes the deletion, which
-  makes the next totals wait for the owner's approval.
+- if any totals were sent, deleting the hashes makes the next totals wait for the owner's approval.
+  Totals that differ from earlier ones by only a few records would reveal these, and without the
+  hashes gossipd cannot notice that.
 """
 
 from __future__ import annotations
@@ -75,8 +75,9 @@ class Copies:
 
 
 def find_copies(node: Node, job: LocalJob) -> Copies:
-    """Sort the copies into those that can be deleted and those that stay."""
-    # `catalogue.shown()` lacks the jobs that are not submitted yet.
+    """Sort the copies into those that stay, and those that can be deleted when the owner withdraws
+    from `job`. The latter include all that no other job uses, even if `job` has not used them."""
+    # `catalogue.shown()` has only the submitted jobs, so add those that are still being planned.
     drafts = [other for other in node.catalogue.jobs() if other.posted is None]
     other_jobs = [
         other
@@ -92,7 +93,8 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             f" Delete it yourself: {', '.join(map(str, damaged))}"
         )
     hashes = record_hashes.files_by_job(node.config.data_dir)
-    # The hashes of the other jobs stay, although their records may be about the same people.
+    # The hashes of the other jobs stay, although their records may be about the same people. So
+    # take them out of `hashes`; all that remain there are deleted.
     jobs_with_hashes = []
     for other in other_jobs:
         if hashes.pop(other.id, None):
@@ -116,6 +118,7 @@ def _name_of(job: LocalJob) -> str:
 async def delete_copies(node: Node, job: LocalJob) -> list[str]:
     """Delete the copies that no other job uses, and return their descriptions. Raises RpcError."""
     try:
+        # During this block, the owner cannot choose data on the page.
         async with node.application.deleting_uploads(job):
             copies = find_copies(node, job)
             for copy in copies.folders:
@@ -140,13 +143,15 @@ def _delete_hashes(node: Node, files: list[Path]) -> None:
     # The databases also have digests (sums of hashes) of the records that the owner has approved.
     if any(path.parent.name == record_hashes.APPROVED_RECORDS for path in files):
         data_dir = node.config.data_dir
-        # `last_group` names the sites of a job's last totals. Both changes delete the digests.
+        # `last_group` names the sites of a job's last totals. Both functions delete the digests,
+        # and `note_deletion` also makes the next totals wait for an approval.
         has_sent_totals = any(job.extension.last_group() for job in node.catalogue.jobs())
         change = record_hashes.note_deletion if has_sent_totals else record_hashes.delete_digests
         node.store.change(change)
         node.store.rewrite()  # deleted values stay in the database's file until it is rewritten
-        # Also clean the other databases: the kept copies, and the data directory's own if no daemon
-        # runs. In that case `node.store` is only a temporary copy (`daemon.reader`).
+        # Also clean the other databases: those kept from before an upgrade, and the data
+        # directory's own if no daemon runs. In that case `node.store` is only a temporary copy
+        # (`daemon.reader`).
         for folder in (data_dir, *(kept.folder for kept in kept_copies(data_dir))):
             if folder / DATABASE != node.store.path:
                 record_hashes.rewrite(folder / DATABASE, change)

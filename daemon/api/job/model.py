@@ -3,6 +3,9 @@
 They work on the model that is being trained, and on the checkpoints of earlier runs. Besides its
 last model, a run can keep its best model, and its *last complete* model: the last one that all
 participants have trained.
+
+A `run` as a string is a run's id, and `job.run` is that of the current one. A `Run` is the object
+that drives the running learner.
 """
 
 from __future__ import annotations
@@ -81,8 +84,8 @@ async def evaluate(job: LocalJob, /, run: RunName = "") -> ModelEvaluation:
     if (saved := await _saved_run_to_read(job, run)) is not None:
         return await StoredRuns(job).evaluate(saved)
     reply: Evaluated = await _ask(job, Evaluate(), Evaluated)
-    # Leave out `counted`. It only decides what is shared with other peers, and beside `records` it
-    # would look like a second size of the data.
+    # Leave out `counted`, a number of records that only decides which figures are shared with other
+    # peers. Beside `records`, it would look like a second size of the data.
     evaluation = asdict(reply)
     del evaluation["counted"]
     return cast("ModelEvaluation", evaluation)
@@ -120,6 +123,7 @@ async def export(
     exported = exported or await _export_last(job, target, run)
     provenance = await provenance_for_export(job, run)
     with _file_errors():
+        # `seal` adds the provenance and the signature to the file, and returns its new size.
         signer = job.local.overlay.signer
         exported["size_bytes"] = await trio.to_thread.run_sync(seal, target, provenance, signer)
     if not best or last_complete:
@@ -156,7 +160,7 @@ async def export_folder(
     run = run or job.run
     try:
         exported = await export(job, str(file), best, run, last_complete)
-        if not best:
+        if not best:  # with `best`, `export` has added its notes already
             notes = await trio.to_thread.run_sync(lambda: about_export(file, wanted=LAST))
             exported = {**exported, **notes}
         files = await StoredRuns(job).as_folder(run, file, target)
@@ -171,15 +175,16 @@ async def _export_last(job: LocalJob, target: Path, run: str) -> ExportedModel:
     from the run's checkpoint.
     """
     progress = job.local.progress
-    # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise
-    # `make_final` checks that the checkpoint of an ended run has it, and repairs that or raises.
+    # A finished learner that is still loaded (`is_ready`) has the final model. Otherwise, if the
+    # run has ended, `make_final` makes sure that its checkpoint has the final model, or raises.
     learner_has_final_model = run == job.run and progress.is_ready and progress.state.is_finished
     if not learner_has_final_model:
         await make_final(job, run)
     if (saved := await _saved_run_to_read(job, run)) is not None:
         with _file_errors():
             return await StoredRuns(job).export(saved, target)
-    # The `tally` counts this peer's training in the current run, once a learner has loaded it.
+    # There is no tally until a learner has loaded the current run. If the job is also off, stopped
+    # or failed (`is_halted`), none will, so point the owner to the earlier runs.
     was_never_loaded = job.local.contribution.tally is None
     if was_never_loaded and job.local.progress.state.is_halted:
         await _refuse_if_other_runs(job, run)
@@ -223,7 +228,7 @@ async def _export_kept(job: LocalJob, target: Path, run: str, name: str) -> Expo
     such file.
     """
     if run and run != job.run:
-        await StoredRuns(job).named(run)
+        await StoredRuns(job).named(run)  # raises for an unknown run
     kept = checkpoint_dir(job.config.data_dir, run or job.run) / name
     if not await trio.Path(kept).is_file():
         return None
@@ -267,7 +272,8 @@ async def _gather(
     local = job.local
     posted = job.posted
     assert posted is not None
-    # A new job has arrived, whose code the owner may not have approved yet.
+    # Refuse if a new job has arrived meanwhile. about.json would have its code, which the owner may
+    # not have approved yet.
     if posted.run != run.run:
         message = "the network has another job now; try again when it trains"
         raise RpcError(Code.NOT_TRAINING, message)
@@ -336,6 +342,7 @@ async def _write_about(
         "bases": str(job.config.bases_dir),
         "device": job.config.learner.device,
         "reach": None if reach is None else asdict(reach),
+        # What this machine's sandbox cannot keep the code from doing.
         "not_prevented": list(not_prevented()),
     }
     await _write(folder / "about.json", json.dumps(about).encode())
@@ -354,7 +361,7 @@ async def import_file(
 ) -> ImportedModel:
     """Continue from the model of a safetensors file or of a run."""
     if is_run_name(path):
-        await make_final(job, path)
+        await make_final(job, path)  # an ended run's checkpoint must have its final model
     target = await StoredRuns(job).newest(path) if is_run_name(path) else _absolute(path)
     try:
         with _learner_errors(), _file_errors():
@@ -390,7 +397,7 @@ async def _current_run(job: LocalJob, patience_s: float = LEARNER_START_S) -> Ru
     with trio.move_on_after(patience_s):
         # A job that has just arrived is IDLE until its checkpoints have been read, so wait in that
         # state too.
-        will_start = job.posted and not job.local.is_outside
+        will_start = job.posted and not job.local.is_outside  # outside a closed study, none starts
         while (
             will_start and progress.state in (State.IDLE, State.STARTING) and not progress.is_ready
         ):

@@ -2,8 +2,9 @@
 
 A job may bring code, which the owner has to read before approving it.
 
-Before some runs, the learner compares the owner's records with those of earlier runs. If only a few
-differ, the results could reveal them, so the owner is asked.
+Before a study computes totals, the learner compares the owner's records with those of earlier runs.
+If only a few differ, the results could reveal them, so the owner is asked. `job.extension` is the
+study's part of a job, and has the state of this *comparison*.
 """
 
 from __future__ import annotations
@@ -103,8 +104,9 @@ async def show(
     study = job.extension.approval_details(node.store)
     leader = posted.brief()["author"]
     changes = board.changes
-    default_choice = job.defaults.current()
+    default_choice = job.defaults.current()  # what gossipd chose where the job's file was silent
     template = job.templates.current() if posted.job.trains_script else None
+    # `own_run` is the run that this peer's owner has submitted last.
     own_template = template if posted.run == board.own_run else None
     return {
         **posted.brief(),
@@ -275,7 +277,8 @@ async def approve(
             page="The study has changed meanwhile. Reload the page, and read it again.",
         )
         raise job_invalid(message)
-    await node.application.check_approval(job, least_records)
+    await node.application.check_approval(job, least_records)  # the study may refuse it
+    # None leaves the approval open, so that all members at the next sum count.
     approved_members = None if unseen else _members_to_approve(job, members)
     # If the job is approved already, and neither `later` nor `least_records` asks for more, only
     # the members for secure sums change.
@@ -284,8 +287,8 @@ async def approve(
         await job.spreader.approve_members(posted, approved_members)
         return {"run": run, "approved": True}
     await _check_code_was_read(job, posted.job, code)
-    # An owner with a standing approval may be asked only because the records have changed. The
-    # answer to that must not end the standing approval.
+    # An approval without `later` usually ends a standing one. Keep the standing one if it covers
+    # this job, and the owner was asked only because the records have changed.
     asks_only_for_data = run in job.board.changed_records and job.board.is_standing(posted)
     stays_standing = asks_only_for_data and job.board.approval.covers_later_jobs
     # Likewise, keep a lower `least_records` that the owner has approved for this run. `lowered_for`
@@ -299,11 +302,11 @@ async def approve(
     if job.run == run:
         job.extension.approve_change(data_digest)
     try:
-        job.withdrawals.end()
+        job.withdrawals.end()  # an approval ends the owner's withdrawal, if there is one
     except OSError as error:
         raise refused(f"the withdrawal cannot be ended: {error}; check the disk") from None
     answer: Approval = {"run": run, "approved": True}
-    if warning := unlimited(job):
+    if warning := unlimited(job):  # later versions would spend ε without a question or a limit
         answer |= {"warning": str(warning), "page_warning": str(warning.for_page())}
     return answer
 
@@ -404,7 +407,11 @@ async def post(
     awaits_comparison: bool = False,
 ) -> SubmittedJob:
     """Submit `settings` as the network's job, and return the answer with all hints for the user.
-    `is_repeat`, `script` and `copy_of` go to `LocalJob.submit`. Raises RpcError.
+    Raises RpcError.
+
+    - `is_repeat`: the owner repeats the job on purpose.
+    - `script`: given if this peer's script submits its fit of the template.
+    - `copy_of`: the run of which the job is a copy. It is refused if that run is no longer current.
 
     With `awaits_comparison` or `is_repeat`, it first waits for the comparison of the records, so
     that the answer can say whether the owner must approve them.
@@ -430,6 +437,7 @@ async def post(
         answer["threshold"] = on_threshold(request)
     if wire.reason:
         answer["wire"] = f"{wire.wire}: {wire.reason}"
+    # Why gossipd has chosen another algorithm than scaffold, if it has.
     if fallback := in_words(posted.job, job.defaults.current()):
         answer["algorithm"] = fallback
     if sums := secure_sums.described(job):
@@ -470,8 +478,8 @@ def check_enough_members(job: LocalJob, settings: Job) -> None:
     """Raise RpcError if a job with secure aggregation has too few members that can train it, and
     sets no `min_peers` to wait for more.
 
-    Members that run an older release are counted here. The user is told about them when the job is
-    posted.
+    A study counts its expected sites. Any other job counts the live members that train, even those
+    whose release is too old for secure aggregation; the user is told about these after the posting.
     """
     if not settings.privacy.secure_aggregation or settings.training.min_peers > 1:
         return

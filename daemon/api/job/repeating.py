@@ -6,9 +6,9 @@
 `experiment.number` above 0.
 
 Rules kept here:
-- a repeat gets another seed. With the same seed, its sums would have nearly the same updates as the
-  last run's, but perhaps other members. The difference could reveal an update, so each peer would
-  refuse them (`learner.sums.repeats`);
+- a repeat gets another seed. With the same seed, its secure sums would have nearly the same updates
+  as the last run's, but perhaps other members. The difference could reveal an update, so each peer
+  would refuse them (`learner.sums.repeats`);
 - the new seed makes a repeat a new training, even if it continues from the last model, so the
   owners are asked once for approval;
 - `training.min_peers` is lowered to the number of remaining sites, but a job for several sites is
@@ -85,12 +85,13 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     study = settings.study
     if not study.sites:
         raise job_invalid(NO_ROSTER)
-    # Once the sites have exchanged the keys that mask their totals, none of them can drop out.
+    # It is too late once training has begun, or the sites have exchanged the keys that mask their
+    # totals (`has_fixed_group`).
     if progress.start.has_begun or job.extension.has_fixed_group:
         raise refused(HAS_BEGUN)
     if without:
         names = _on_roster(without, study)
-    else:
+    else:  # by default, all sites for which the study still waits
         names = [site.name for site in missing(progress.start.roster)]
     if not set(names) - set(study.without):
         raise refused(
@@ -107,8 +108,8 @@ async def begin(job: LocalJob, /, without: AbsentSites = None) -> BegunStudy:
     asks_again = (
         changed.training != settings.training or loses_masks or job.board.changes_group(changed)
     )
-    # With `algorithm_keys=None`, a script's job counts as a copy of the posted job and not as a new
-    # job file. So it keeps the algorithm that gossipd has chosen for the script.
+    # A script's job must keep the algorithm that gossipd has chosen for it. `algorithm_keys=None`
+    # marks it as a copy of the posted job; for a new job file, gossipd would choose again.
     if changed.experiment.number:
         changed = replace(changed, algorithm_keys=None)
     # If the owner has ordered the current run with `job.repeat`, the new version is a repeat too.
@@ -143,13 +144,14 @@ async def repeat(
         if continues:
             raise refused(NO_LAST_MODEL)
         settings = replace(job.templates.current(), study=study)
-    roster = local.progress.start.roster
+    roster = local.progress.start.roster  # each site with its state; empty without a study
     if (without or add) and not study.sites:
         raise job_invalid(NO_ROSTER)
     is_fresh = settings.training.start == "fresh" or posted.version == 1
     if continues and roster and not local.progress.start.has_begun and is_fresh:
         raise refused(NO_MODEL)
 
+    # The new roster: the old and the new sites, without those that are gone or named in `without`.
     trainers = _live_trainers(job)
     added_by_name = {*map(site_name, add or ())}
     dropped_by_name = {*map(site_name, without or ())}
@@ -169,7 +171,7 @@ async def repeat(
     training = replace(settings.training, start="continue" if continues else "fresh")
     settings = replace(settings, seed=next_seed(posted.run), training=training)
     result = await _post_again(job, settings, is_repeat=True)
-    exclude_sites(job, dropped_by_name, but=added_by_name)
+    exclude_sites(job, dropped_by_name, but=added_by_name)  # remembered for later repeats
     return {
         **result,
         "continues": continues,
@@ -204,9 +206,9 @@ def _new_sites(
     # `sites.of` gives '' for a member that is certified for no site.
     joined = {*map(job.local.sites.of, trainers)} - {""}
     excluded = excluded_sites(job) - add
-    # A site that the owner has once dropped from a closed study does not return by itself. But if
-    # `without` names it again, it stays in the result. The caller accepts in `without` only the
-    # names of the roster and of this result, and then drops those sites.
+    # A site that the owner has once dropped from a closed study does not return by itself. If the
+    # owner names it in `without` again, it stays in the result, because the caller would otherwise
+    # refuse that name as unknown. The caller then drops it.
     if study.closed:
         joined -= excluded - without
     return sorted((joined | add) - {*study.sites}) if study.sites else []
@@ -246,7 +248,8 @@ def with_site(job: LocalJob, site: str) -> Job:
 
 
 def may_post_again(job: LocalJob) -> bool:
-    """Whether the owner has approved the current job, or is its leader and has withdrawn."""
+    """Whether the current job needs no approval here, or the owner is its leader and has
+    withdrawn."""
     board = job.board
     return not board.unapproved or (bool(board.withdrawal) and board.own_run == job.run)
 
@@ -255,7 +258,8 @@ def _job_to_post_again(job: LocalJob, *, compares_anew: bool = False) -> PostedJ
     """Return the current job. Raises RpcError unless this peer's owner may post it again as its
     leader.
 
-    With `compares_anew`, an open question about changed records is no obstacle.
+    `compares_anew` says that the new run compares the records again. The job may then be posted
+    even if it waits for the owner's approval of changed records.
     """
     if (posted := job.posted) is None:
         submit = Remedy("submit one with: gossipctl job submit job.toml", page="begin a study")

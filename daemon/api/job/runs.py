@@ -3,6 +3,9 @@
 These methods use only what this peer has stored, so they need neither the owner's approval of the
 job nor another peer. A script's run has one row in the table of runs, and may span several versions
 of the job. `gossipd_study` describes all other runs.
+
+Checkpoints are stored by version, so a `SavedRun` is one version, and its `run` is that version's
+id.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ async def list_runs(node: Node, job: LocalJob, /) -> DescribedRuns:
     # Some metrics may still be only in memory.
     await job.local.rounds.write()
     script_runs: list[DescribedRun] = []
-    if job.posted is not None and has_table(job):
+    if job.posted is not None and has_table(job):  # the table of a script's runs
         script_runs = await job.local.store.in_thread(describe_runs, job, job.posted)
     # The package `gossipd_study` (`application`) describes the other runs that have trained.
     described = {version for run in script_runs for version in run["versions"]}
@@ -78,7 +81,8 @@ async def report(
     if any(len(name) > MAX_NAME_LENGTH for name in metrics):
         raise job_invalid(f"a metric's name has at most {MAX_NAME_LENGTH} characters")
     finite = {name: value for name, value in metrics.items() if math.isfinite(value)}
-    names = add_reported(job.local.run_table, run, finite)
+    names = add_reported(job.local.run_table, run, finite)  # of the metrics that it has accepted
+    # Send the current run's metrics to the other members again, if the owner shares them.
     if names and job.posted is not None and job.posted.run == run:
         SharedScores(job.local, job.notices).post(job.posted.job)
     return {"names": names}
@@ -157,6 +161,7 @@ async def _old_runs(job: LocalJob) -> list[SavedRun]:
         return runs
     needed = {posted.run}
     experiments = {posted.job.experiment.number}
+    # The runs that have a checkpoint, the newest first.
     readable = [saved for saved in runs if saved.newest is not None]
     if readable and all(saved.run != posted.run for saved in readable):
         # The current run has no checkpoint yet, so keep the newest run that has one. The current

@@ -5,7 +5,7 @@ the other scripts follow. A script attaches to a run in order to train it, or to
 if the run has ended. A *missed* run has ended without this peer.
 
 The `action` of an `Answer` tells the script what to do, and its `version` is the id of a run. In
-the API's reply, that id is called `run`.
+the API's reply, that id is called `run`. Its `experiment` is an experiment's number.
 """
 
 from __future__ import annotations
@@ -91,14 +91,15 @@ async def find_run(
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
     _check(name, config or {})
     request = Request(name, config or {}, experiment, fresh_after)
-    job.on_script_asking()
+    job.on_script_asking()  # the job no longer waits for its owner to start a script
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
     # A script that waits for a certain version may have missed that run.
     if answer.action is Action.WAIT and answer.version:
         answer = _with_missed_run(job, request, answer)
     elif answer.is_finished and answer.version != job.run:
         answer = await _require_final_model(job, answer)
-    # Scripts of release 0.5.0 expect all settings of the run length, so none may be left out.
+    # `answer.job` is the job that the script is to submit. Scripts of release 0.5.0 expect all
+    # settings of the run length in it. With `length_keys=None`, `as_submitted` leaves none out.
     complete = None if answer.job is None else replace(answer.job, length_keys=None)
     return {
         "action": answer.action.value,
@@ -115,8 +116,8 @@ async def find_run(
 async def _require_final_model(job: LocalJob, finished: Answer) -> Answer:
     """Return the answer `finished` if the stored model of its run is the final model.
 
-    Otherwise the script is told to wait, and fetches that model from other peers meanwhile. They
-    give only models of the current experiment, so for an older experiment the script is refused.
+    Otherwise the script is told to wait, and calls `script.fetch_model` meanwhile. Other peers give
+    only models of the current experiment, so for an older experiment the script is refused.
     """
     if await is_final(job, finished.version):
         return finished
@@ -130,7 +131,7 @@ def _with_missed_run(job: LocalJob, request: Request, waiting: Answer) -> Answer
     sent that run's model. If the model cannot be shared, the answer says why.
     """
     wanted = Experiment(waiting.experiment, request.config, request.name)
-    if received := job.missed_runs.received(wanted):
+    if received := job.missed_runs.received(wanted):  # the id of the run whose model has arrived
         return replace(waiting, action=Action.ATTACH, version=received, is_finished=True)
     posted = job.posted
     is_training = posted is not None and not job.experiments.is_finished(posted.run)

@@ -85,7 +85,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
         "final_models": None,
         "untrained_parts": _untrained_parts(job),
     }
-    if delay := hold_up(job):
+    if delay := hold_up(job):  # a stalled peer, or a round that has waited unusually long
         answer["warnings"].append(str(delay.message))
     comparison = job.final_models.compare()
     if comparison is not None and job.posted is not None:
@@ -96,6 +96,7 @@ def progress_of(job: LocalJob) -> TrainProgress:
             "away": sorted(map(local.name_of, comparison.away)),
             "text": str(job.final_models.verdict(job.posted.job)),
         }
+    # "equal" is from the time of the merge. Replace it by what is known now.
     if answer["merged"] is not None:
         is_equal = comparison is not None and comparison.is_equal
         answer["merged"] = {**answer["merged"], "equal": is_equal}
@@ -114,6 +115,7 @@ def _untrained_parts(job: LocalJob) -> list[list[int]]:
         # Count absent members too, because they may have left after their work.
         entries = [member.entry for member in table.members()]
     else:
+        # Count only the live members that train now.
         absent = local.members.interrupted.keys() | job.left_out.members().keys()
         entries = [entry for entry in table.live() if entry.peer_id not in absent]
     gaps = untrained_parts(job.posted.job.partition.parts, entries)
@@ -145,8 +147,8 @@ def shares(job: LocalJob) -> dict[str, SiteShare]:
 
 
 def influence(judged: Judged | None) -> Influence | None:
-    """Describe how a neighbour's model changes this peer's loss on its own held-out records; None
-    if that is not known.
+    """Describe how a neighbour's model changes this peer's loss on its own held-out records.
+    `judged` is the learner's measurement of that, or None if there is none yet.
     """
     if judged is None:
         return None
@@ -224,8 +226,8 @@ async def prepare(
         named = f"the job names its own (data.preparation = {settings.data.preparation})"
         raise refused(f"{named}; to change that, submit it with another one")
     await job.local.store.in_thread(preparation.remember, job.local.store, run, version)
-    # A current run with the reason PREPARATION continues an earlier run, and waits for this choice
-    # about that run.
+    # Load the job again if the choice is for its current run. Do so also if the current run
+    # continues an earlier one, and waits for the choice about that (the reason PREPARATION).
     if (
         run == job.local.progress.run
         or job.local.progress.status.reason_code == reasons.PREPARATION
@@ -258,6 +260,7 @@ async def get(
         await StoredRuns(job).check(run)
     run = run or ("" if job.posted is None else job.posted.run)
     bounded = max(0, min(limit, MAX_HISTORY))
+    # 2**53 is above every round, and fits into the database's integers.
     first = max(0, min(since, 2**53))
     end = before if 0 < before < 2**53 else 2**53
     history: list[dict[str, Any]] = []
