@@ -1,6 +1,7 @@
 """Manages this peer's calls: checks their limits, and passes others' notes and requests to them.
 
-The argument `key` of the methods is always the digest of a key.
+The argument `key` of the methods is always the digest of a key. A *fetch* is a call of `last_mean`.
+`Partners` has the other members, and the links to them.
 
 Rules kept here:
 - a member that calls for a mean that is over is told the number of the key's last mean, so that it
@@ -41,7 +42,7 @@ from overlay.transfer.data_link import MAX_AHEAD, Blob, FetchFailed
 from overlay.wire.messages import Want
 
 # The maximum number of open calls. A link holds MAX_AHEAD requests for data that do not exist yet.
-# Each call has two of them (a share and a slice), and half are left for jobs.
+# Half of them are left for jobs, and each call needs two: for a share and for a slice.
 MAX_CALLS = MAX_AHEAD // 4
 MAX_KEYS = 10_000  # Overflow rule: the key with the oldest call is forgotten.
 # Calls may use a third of a neighbour's rate limit; the rest is left for the rounds of jobs.
@@ -79,6 +80,7 @@ class Averages:
                 while True:
                     is_recent = trio.current_time() < self._linked_until
                     is_needed = bool(self._calls or self._fetches or self._kept)
+                    # Tell the others whether this peer is a user, and link to the users if it is.
                     self._partners.follow(is_in_use=is_recent or is_needed)
                     self.follow_links()
                     with trio.move_on_at(self._linked_until if is_recent else math.inf):
@@ -114,7 +116,8 @@ class Averages:
             raise AverageFailed("busy", text, "fetch one after the other")
         self._check_users()
         key = digest(lookup.key)
-        # The `version` of a kept mean is its number.
+        # Find the highest number of a mean that this peer knows for the key. A kept mean has its
+        # number in `version`.
         own_kept_mean = self._kept.own(key)
         number = max(
             self._used.get(key, UsedKey()).number, own_kept_mean.version if own_kept_mean else 0
@@ -132,6 +135,7 @@ class Averages:
             # Remember the number, so that the next call does not ask for a mean that is over.
             if fetch.number:
                 self._use(key, lookup.peers, is_call=False).advance(fetch.number)
+        # As in `average`, `run` has cancelled the scope.
         raise _stopped()
 
     def _check_limits(self, key: str) -> None:
@@ -149,7 +153,8 @@ class Averages:
             raise AverageFailed("busy", text, "use several networks")
 
     def _allocate(self, size_bytes: int) -> memoryview:
-        """Return memory for a call's values, followed by zeros. Raises AverageFailed."""
+        """Return memory for a call's values. Zeros follow them, so that the last share is as long
+        as the others. Raises AverageFailed."""
         try:
             values = self._arithmetic.pool.allocate(size_bytes + PADDING_BYTES)
         except OSError as error:
@@ -166,6 +171,7 @@ class Averages:
         self._keep_links()
         deadline = began + request.timeout_s
         with trio.move_on_at(deadline) as checking:
+            # The exponents bound the values' magnitudes; a masked sum needs that to round them.
             exponents = await check_values(
                 self._arithmetic,
                 self._partners.local,
@@ -176,6 +182,7 @@ class Averages:
         if checking.cancelled_caught:
             text = f"this daemon has not checked the tensors within {request.timeout_s:g} s"
             raise AverageFailed("timeout", text, "raise the timeout")
+        # The call is late if the caller has computed its values from an earlier mean than the last.
         if request.after is not None and request.after < used_key.number:
             raise outdated(request, used_key.number)
 
@@ -200,6 +207,7 @@ class Averages:
             return await call.run(deadline, on_mean)
         finally:
             del self._calls[key]
+            # Remember the key's last mean. The keys of `weights` are its members, the kept group.
             used_key.advance(call.last_number, call.mean.weights if call.mean else None)
             self._keep_links()
             # The rate limit holds for each link, so count the member that has got the most notes.
@@ -253,8 +261,9 @@ class Averages:
             return
         if used_key is None:
             return
-        # These notes agree on a group (`callers`). Their `number` is that of the last mean that the
-        # sender knows of.
+        # With these notes, the callers agree on a group (`daemon.averaging.callers`). Their
+        # `number` is that of the last mean that the sender knows of. If there is a later mean, tell
+        # the sender.
         if isinstance(note, AverageStep | AverageAgain):
             used_key.on_note(peer, note, has_call=note.key in self._calls)
             if note.is_calling and note.number < used_key.number:
