@@ -68,8 +68,8 @@ def _about_unknown(program: str, word: str, words: Sequence[str], declared: Coll
     later = words[place + 1 :]
     # In `gossipd --name alice start`, argparse takes "alice" for the command. Suggest
     # `gossipd start --name alice`: the real command and what follows it, then what came before it.
-    is_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
-    if is_value and (command := next((other for other in later if other in program_of), None)):
+    is_flag_value = program == "gossipd" and place > 0 and words[place - 1].startswith("-")
+    if is_flag_value and (command := next((other for other in later if other in program_of), None)):
         meant = [program_of[command], *later[later.index(command) :]]
         meant += words[: place + 1 + later.index(command)]
         return f"options follow the command; did you mean '{' '.join(meant)}'?"
