@@ -267,7 +267,7 @@ def _export(target: Target, arguments: Arguments) -> None:
         # The CSV of one run has no label, so the list of runs need not be fetched.
         if arguments.csv and _is_one_run(arguments):
             run = run_names.run_id(target, arguments.runs[0]) if arguments.runs else ""
-            chosen = [metric_export.History(run, "", None)]
+            chosen = [metric_export.History(run, label="", described=None)]
         else:
             chosen = _chosen_runs(target, arguments)
         for history in chosen:

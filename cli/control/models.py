@@ -282,8 +282,8 @@ def _with_long_timeout(target: Target, arguments: Arguments) -> Target:
     """Return the target with the longest timeout if the user has named a RUN and set no timeout.
     The model of an earlier run has to be loaded first, which may take minutes on a busy machine.
     """
-    is_bounded = arguments.timeout is not None or not chosen_run(arguments)
-    return target if is_bounded else target._replace(timeout_s=MAX_TIMEOUT_S)
+    keeps_timeout = arguments.timeout is not None or not chosen_run(arguments)
+    return target if keeps_timeout else target._replace(timeout_s=MAX_TIMEOUT_S)
 
 
 def _import(target: Target, arguments: Arguments) -> None:

@@ -144,9 +144,9 @@ def _with_spent(answer: PrivacyStatus) -> SpentPrivacy:
     spent_by_job = 0.0
     if of_all_runs:
         # Each ε holds at its own δ: the owner's δ for all jobs, and the job's δ for this run.
-        of_job = answer["job"] or answer["owner"]
+        job_limits = answer["job"] or answer["owner"]
         spent, spent_by_job = epsilons(
-            (of_all_runs, answer["owner"]["delta"]), (of_this_run, of_job["delta"])
+            (of_all_runs, answer["owner"]["delta"]), (of_this_run, job_limits["delta"])
         )
     return {**answer, "spent": spent, "spent_by_job": spent_by_job}
 

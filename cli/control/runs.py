@@ -145,8 +145,8 @@ def repeated(answer: RepeatedJob) -> str:
     for site in answer["still_members"]:
         lines.append(STILL_MEMBER.format(site, trains, shell.quote(site)))
     # Suggest dropping the sites that are offline, but only if enough others would remain.
-    is_enough = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
-    if is_enough and (away := ",".join(answer["away"])):
+    would_enough_remain = len(answer["sites"]) - len(answer["away"]) >= answer["fewest_sites"]
+    if would_enough_remain and (away := ",".join(answer["away"])):
         again = "gossipctl job repeat --continue" if answer["continues"] else "gossipctl job repeat"
         lines.append(f"away: {away}; to drop them: {again} --without {shell.quote(away)}")
     return "\n".join([*lines, *_next_steps(answer)])

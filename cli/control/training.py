@@ -172,8 +172,8 @@ def _round_time(train: TrainProgress) -> str | None:
     time = train.get("time")
     # With a plan and until the merge, "round_s" is the time of a whole turn. So divide it by the
     # number of the job's rounds in a turn.
-    rounds = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
-    return f"{train['round_s'] / rounds:.3f} s"
+    span = time["plan"]["rounds"] if time and time["plan"] and not train["merged"] else 1
+    return f"{train['round_s'] / span:.3f} s"
 
 
 def _time(time: TimeUse | None) -> list[tuple[str, str | None]]:
