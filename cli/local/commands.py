@@ -143,8 +143,8 @@ def _local(arguments: argparse.Namespace) -> int:
     from cli.local.run import run_local, script_job
 
     script = _script_of(arguments)
-    has_no_job = is_script(arguments.job)
-    job = script_job(arguments.peers or SCRIPT_PEERS) if has_no_job else job_of(arguments.job)
+    lacks_job_file = is_script(arguments.job)
+    job = script_job(arguments.peers or SCRIPT_PEERS) if lacks_job_file else job_of(arguments.job)
     # --seeds and --uplink without --compare are mistakes, which `request_of` reports.
     if arguments.compare or arguments.seeds or arguments.uplink:
         from cli.local.comparison import request_of, run_comparison

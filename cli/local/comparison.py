@@ -73,10 +73,10 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         file = words.pop(0)
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
-        file,
-        tuple(words),
-        dict(script.values),
-        as_submitted(replace(job, partition=partition)),
+        file=file,
+        arguments=tuple(words),
+        config=dict(script.values),
+        job=as_submitted(replace(job, partition=partition)),
         seeds=arguments.seeds or (job.seed,),
         uplink_mbit=arguments.uplink or 0.0,
         wants_curves=arguments.png is not None,
@@ -100,7 +100,7 @@ def run_comparison(
         print(f"warning: {NO_LINKS}", file=sys.stderr)
     request = replace(request, folder=str(files.root or ""))
     try:
-        check_outputs(png, None)
+        check_outputs(png, export=None)
         with display.open_display("gossipd local") as screen:
             for event in _events(request, limit_s):
                 if isinstance(event, Result):

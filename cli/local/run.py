@@ -346,7 +346,7 @@ def run_scripts(
         watchdog = stack.enter_context(open_watchdog())
         if not quiet:
             display = stack.enter_context(open_display("gossipd local"))
-            stack.enter_context(watching(daemons[0].target, display, None))
+            stack.enter_context(watching(daemons[0].target, display, log=None))
         scripts = stack.enter_context(
             running_scripts(script, daemons, watchdog, parts=setup.parts, quiet=quiet)
         )
