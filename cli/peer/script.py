@@ -86,8 +86,8 @@ def _run_with_daemon(arguments: argparse.Namespace, job: Job | None, launcher: L
             # A daemon that this command has started (`is_new`) ends with it. So only then must the
             # command wait until the other peers no longer need that daemon.
             if code == 0 and not signals:
-                is_done = _end_totals(daemon, signals, display, waits=running.is_new)
-                if running.is_new and not is_done:
+                has_no_training = _end_totals(daemon, signals, display, waits=running.is_new)
+                if running.is_new and not has_no_training:
                     _let_others_finish(daemon, signals, display)
         if code == 0 and not signals:
             _show_final_metrics(daemon, display)

@@ -165,7 +165,7 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
     log_to_stderr(config.node.log_level, config.node.log_format)
     if job is not None and (warning := weakness(job)):  # settings that are allowed, but work badly
         logging.getLogger("gossipd").warning("%s", warning)
-    ready = _announcer(arguments, start)
+    ready = _ready_callback(arguments, start)
     try:
         trio.run(run_node, config, job, ready, lambda: _reload(arguments, start))
     except (AlreadyRunning, StartFailed) as error:
@@ -249,7 +249,7 @@ def _remember(start: Start) -> None:
         log.warning("this start is not remembered (%s): give its flags again next time", reason)
 
 
-def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
+def _ready_callback(arguments: argparse.Namespace, start: Start) -> Any:
     """Return the function that the daemon calls when it is ready. That function remembers the
     settings, starts the questions about approving jobs, and prints how to use the daemon.
     """
