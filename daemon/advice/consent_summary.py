@@ -100,8 +100,8 @@ def summary(answer: ShownJob) -> list[str]:
     """Return the sentences on who gets what, what has changed, and what the data are used for."""
     sentences = [
         _recipients(answer),
-        _weights(answer),
-        _partners(answer),
+        _what_updates_reveal(answer),
+        _what_only_partners_get(answer),
         *_sum_sentences(answer.get("sums")),
         _totals(answer),
         _figures_of_site(answer["job"]),
@@ -110,7 +110,7 @@ def summary(answer: ShownJob) -> list[str]:
         _experiment(answer["job"]),
         *_changes(answer),
         _use_of_data(answer),
-        _request(answer),
+        _title_and_leader(answer),
         _stored_hashes(answer),
         WITHDRAWING,
     ]
@@ -134,7 +134,7 @@ def _experiment(job: dict[str, Any]) -> str:
     return f"Your script gets these values: {config_in_words(config)}." if config else ""
 
 
-def _partners(answer: ShownJob) -> str:
+def _what_only_partners_get(answer: ShownJob) -> str:
     """Say what only some of the recipients get."""
     sentences = []
     if sends_gradients(answer["job"]) and not answer.get("sums"):
@@ -181,7 +181,7 @@ def _recipients(answer: ShownJob) -> str:
     return f"The job is open: {anyone}"
 
 
-def _weights(answer: ShownJob) -> str:
+def _what_updates_reveal(answer: ShownJob) -> str:
     """Say what the model updates that this peer sends can reveal."""
     job = answer["job"]
     if not _trains(job):
@@ -343,7 +343,7 @@ def _use_of_data(answer: ShownJob) -> str:
     return f"{text}."
 
 
-def _request(answer: ShownJob) -> str:
+def _title_and_leader(answer: ShownJob) -> str:
     """Name the leader, and quote its texts so that they cannot pass for gossipd's."""
     job = answer["job"]
     study = job.get("study", {})

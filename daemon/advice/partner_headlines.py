@@ -154,8 +154,8 @@ def _harmful_neighbour(job: LocalJob) -> Message | None:
     # `influence` has the measured effect of each partner's model on this peer's held-out loss. Keep
     # only the present neighbours, which do not include those that the owner has blocked.
     neighbours = job.local.view.states()
-    judged = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
-    for peer in harmful(judged):  # only the first one is named
+    effects = {peer: effect for peer, effect in job.local.influence.items() if peer in neighbours}
+    for peer in harmful(effects):  # only the first one is named
         name = job.local.name_of(peer)
         peer_id = job.local.sites.names().shortest_id(peer)
         return Message(

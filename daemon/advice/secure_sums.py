@@ -241,13 +241,13 @@ def described_run(job: LocalJob, run: str, settings: Job) -> SecureSums | None:
         return None
     members, origin = job.local.approvals.stored(run) or (frozenset(), OPEN)
     who_counts = ORIGINS.get(origin, UNASKED).format(_names(job, members)) if members else ""
-    group = _describe_group(job, settings, members, members, origin)
+    group = _describe_group(job, settings, shown=members, counting=members, origin=origin)
     return {
         "smallest": group["smallest"],
         "colluders": group["colluders"],
         "members": group["members"],
         "origin": group["origin"],
-        "sentences": promises(settings, {}, ""),
+        "sentences": promises(settings, records={}, me=""),
         "whom": who_counts,
     }
 
@@ -261,7 +261,7 @@ def described_draft(settings: Job) -> SecureSums | None:
         "colluders": 0,
         "members": [],
         "origin": OPEN,
-        "sentences": promises(settings, {}, ""),
+        "sentences": promises(settings, records={}, me=""),
         "whom": "",
         "question": "",
     }
