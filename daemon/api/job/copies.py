@@ -108,7 +108,9 @@ def find_copies(node: Node, job: LocalJob) -> Copies:
             deletable.append(copy)
         elif _uses(job, copy):  # mention only the copies that this job has used too
             stays.append(f"For {', '.join(using_jobs)}: {copy.description}.")
-    return Copies(deletable, [path for paths in hashes.values() for path in paths], stays)
+    return Copies(
+        folders=deletable, hashes=[path for paths in hashes.values() for path in paths], stays=stays
+    )
 
 
 def _name_of(job: LocalJob) -> str:
@@ -166,12 +168,18 @@ def _all_copies(node: Node) -> list[Copy]:
         names = ", ".join(sorted(path.name for path in upload.folder.glob("*"))) or "a file"
         description = f"the copy of {names}"
         copies.append(
-            Copy(upload.folder, description, "upload.delete", upload.needed_by, upload.chosen_for)
+            Copy(
+                upload.folder,
+                description,
+                action="upload.delete",
+                needed_by=upload.needed_by,
+                chosen_for=upload.chosen_for,
+            )
         )
     for folder in sorted((node.config.data_dir / FEATURES).glob("*/")):
         if re.fullmatch(FEATURES_NAME, folder.name):
             description = "your pictures or texts as a pretrained model has encoded them"
-            copies.append(Copy(folder, description, "features.delete"))
+            copies.append(Copy(folder, description, action="features.delete"))
     return copies
 
 

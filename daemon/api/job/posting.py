@@ -125,7 +125,7 @@ async def show(
         "amendments": list(study.amendments),
         "other_group": list(study.other_group),
         "is_added": study.is_added,
-        "code": await _describe_code(job, posted.job, board.approval.job),
+        "code": await _describe_code(job, posted.job, before=board.approval.job),
         "base": described(posted.job.base, job.config),
         "sums": secure_sums.described(job),
         "budget": str(of_new_run(job)),
@@ -168,7 +168,7 @@ async def _show_earlier_run(job: LocalJob, run: str) -> ShownJob:
         "version": int(version),
         "digest": digest,
         "run": run,
-        "code": await _describe_code(job, stored, None),
+        "code": await _describe_code(job, stored, before=None),
         "sums": secure_sums.described_run(job, run, stored),
     }
 
@@ -315,7 +315,7 @@ async def _check_code_was_read(job: LocalJob, settings: Job, hash_start: str) ->
     """If the job brings code, raise RpcError unless its hash begins with `hash_start`. With that,
     the caller shows which code the owner has read.
     """
-    brought = await _describe_code(job, settings, None)
+    brought = await _describe_code(job, settings, before=None)
     if brought is None:
         return
     if brought["text"] is None:
@@ -431,7 +431,7 @@ async def post(
     # The job is submitted. The rest only adds hints to the answer.
     if job.board.withdrawal:
         answer["withdrawal"] = text_with_job(STILL_OUT, job.local.added_name)
-    elif approval := await _own_approval(job, waits=is_repeat or awaits_comparison):
+    elif approval := await _why_owner_is_asked(job, waits=is_repeat or awaits_comparison):
         answer["approval"] = text_with_job(approval, job.local.added_name)
     if request := job.extension.lower_threshold:
         answer["threshold"] = on_threshold(request)
@@ -449,7 +449,7 @@ async def post(
     return answer
 
 
-async def _own_approval(job: LocalJob, *, waits: bool) -> str:
+async def _why_owner_is_asked(job: LocalJob, *, waits: bool) -> str:
     """If the run that the owner has just submitted waits for that owner's own approval, return a
     text that says why. Otherwise return ''.
 

@@ -92,7 +92,7 @@ async def report(
 async def list_checkpoints(job: LocalJob, /) -> RunList:
     """The runs with checkpoints at this peer, newest first, and their size on disk."""
     runs = await StoredRuns(job).all()
-    names = await _names(job)
+    names = await _rows_and_names(job)
     listed_runs = []
     for saved in runs:
         listed: ListedRun = {
@@ -137,14 +137,14 @@ async def delete(
         message = f"some checkpoints were not deleted: {error.strerror or error}"
         raise RpcError(Code.STORE_FAILED, message) from None
     size += await remove_unused_bases(node.catalogue)
-    names = await _names(job)
+    names = await _rows_and_names(job)
     answer: DeletedRuns = {"deleted": list(chosen), "size_bytes": size}
     if rows := {run: names[run][0] for run in chosen if run in names}:
         answer["rows"] = rows
     return answer
 
 
-async def _names(job: LocalJob) -> dict[str, tuple[int, str]]:
+async def _rows_and_names(job: LocalJob) -> dict[str, tuple[int, str]]:
     """Return the row number and the name that job.runs shows for each version of the job. It is
     empty if the job's runs have no table.
     """

@@ -52,7 +52,7 @@ async def config(
     fresh_after: FreshAfter = None,
 ) -> FoundConfig:
     """For gossipd.config: the values of the experiment that this peer's script follows."""
-    _check("", values or {})
+    _check_name_and_config(name="", config=values or {})
     finder = job.run_finder
     leads = finder.leads(is_founder=node.credentials.is_founder)
     # The leading script keeps its own `values`. Any other script gets those of the experiment that
@@ -89,7 +89,7 @@ async def find_run(
     fresh_after: FreshAfter = None,
 ) -> FoundRun:
     """For gossipd.attach: whether a script attaches to its run, submits it, or waits for it."""
-    _check(name, config or {})
+    _check_name_and_config(name, config or {})
     request = Request(name, config or {}, experiment, fresh_after)
     job.on_script_asking()  # the job no longer waits for its owner to start a script
     answer = await job.run_finder.find(request, is_founder=node.credentials.is_founder)
@@ -152,7 +152,7 @@ async def fetch_model(
     max_bytes: Annotated[int, "the size of the script's model as float32"],
 ) -> FetchedModel:
     """For gossipd.attach: ask the neighbours for the model of a run that this peer has missed."""
-    _check(name, {})
+    _check_name_and_config(name, config={})
     # If the run has ended here too, only make sure that the stored model is its final model.
     if job.posted is not None:
         wanted = replace(job.posted.job.experiment, run=name)
@@ -181,7 +181,7 @@ async def expect(
     return {"run": job.run}
 
 
-def _check(name: str, config: dict[str, Any]) -> None:
+def _check_name_and_config(name: str, config: dict[str, Any]) -> None:
     """Raise RpcError unless a run can have this name and config."""
     if reason := why_no_text(name):
         raise job_invalid(f"the run's name {reason}")

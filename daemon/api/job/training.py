@@ -172,7 +172,7 @@ async def start(node: Node, job: LocalJob, /) -> TrainingState:
 async def stop(job: LocalJob, /) -> StoppedTraining:
     """Save a checkpoint and end the learner, also after restarts of the daemon."""
     _needs_learner(job)
-    await job.stop(True)
+    await job.stop(stopped=True)
     return {
         "state": "stopped",
         "checkpoint_round": job.local.progress.checkpoint.round,
@@ -185,7 +185,7 @@ async def stop(job: LocalJob, /) -> StoppedTraining:
 async def pause(job: LocalJob, /) -> PausedTraining:
     """Pause after the current batch; the learner keeps its state."""
     _needs_learner(job)
-    job.pause(True)
+    job.pause(paused=True)
     return {"paused": True, "state": job.local.progress.state}
 
 
@@ -194,7 +194,7 @@ async def resume(job: LocalJob, /) -> ResumedTraining:
     """Continue after train.pause."""
     _needs_learner(job)
     local = job.local
-    job.pause(False)
+    job.pause(paused=False)
     # Who has paused or stopped the job at all peers. That order still holds after this call.
     for_all = local.paused_for_all or local.stopped_for_all
     return {"paused": False, "state": local.progress.state, "still": for_all}
@@ -259,7 +259,7 @@ async def get(
     if run and run != job.local.progress.run:
         await StoredRuns(job).check(run)
     run = run or ("" if job.posted is None else job.posted.run)
-    bounded = max(0, min(limit, MAX_HISTORY))
+    max_rounds = max(0, min(limit, MAX_HISTORY))
     # 2**53 is above every round, and fits into the database's integers.
     first = max(0, min(since, 2**53))
     end = before if 0 < before < 2**53 else 2**53
@@ -267,9 +267,9 @@ async def get(
     if run and points > 0:
         count = min(points, MAX_POINTS)
         history = await job.local.store.in_thread(job.local.store.overview, run, count)
-    elif run and bounded:
+    elif run and max_rounds:
         history = await job.local.store.in_thread(
-            lambda: rounds_of(job.local.store, run, since=first, limit=bounded, before=end)
+            lambda: rounds_of(job.local.store, run, since=first, limit=max_rounds, before=end)
         )
     return {
         "current": progress_of(job),
