@@ -66,16 +66,17 @@ def request_of(arguments: argparse.Namespace, job: Job, script: Script | None) -
         if not (Path(program).name.startswith("python") and words and words[0].endswith(".py")):
             hint = "write --train 'python train.py'"
             raise mistake("--train", "--compare needs a Python script, with one process", hint)
+        # Accept a bare `python`, or one in the same folder as gossipd's.
         if Path(program).parent not in (Path(), Path(sys.executable).parent):
             finding = f"--compare runs the script with gossipd's Python, {sys.executable}"
             raise mistake("--train", finding, "install gossipd in the script's environment")
         file = words.pop(0)
     partition = replace(job.partition, parts=arguments.peers or job.partition.parts)
     return Request(
-        file,
-        tuple(words),
-        dict(script.values),
-        as_submitted(replace(job, partition=partition)),
+        file=file,
+        arguments=tuple(words),
+        config=dict(script.values),
+        job=as_submitted(replace(job, partition=partition)),
         seeds=arguments.seeds or (job.seed,),
         uplink_mbit=arguments.uplink or 0.0,
         wants_curves=arguments.png is not None,
@@ -92,12 +93,14 @@ def run_comparison(
     results: list[Result] = []
     code = 0
     failure = ""
+    # Each simulated owner works in its own mirror of the user's folder, which needs symbolic links.
+    # Without these, `root` is None, and all work in the user's folder.
     files = ComparisonFiles()
     if files.root is None:
         print(f"warning: {NO_LINKS}", file=sys.stderr)
     request = replace(request, folder=str(files.root or ""))
     try:
-        check_outputs(png, None)
+        check_outputs(png, export=None)
         with display.open_display("gossipd local") as screen:
             for event in _events(request, limit_s):
                 if isinstance(event, Result):
@@ -114,7 +117,7 @@ def run_comparison(
         code = 130
         failure = "interrupted; every process was stopped"
 
-    notes = files.end()
+    notes = files.end()  # these tell the user which files the scripts have written
     if results:
         summary = comparison_report.summarize(request, results)
         summary["notes"] += notes

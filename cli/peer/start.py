@@ -2,6 +2,7 @@
 
 The daemon's settings come from flags, environment variables and a configuration file. The data
 directory also remembers some settings, which the next start recalls (`daemon.config.remembered`).
+A `Start` has the resulting `config`, and in `recalled` a line of text for each recalled setting.
 """
 
 from __future__ import annotations
@@ -140,6 +141,7 @@ def _start(arguments: argparse.Namespace) -> int:
 
     from cli.launcher.lifeline import as_daemon
 
+    # This block stops the daemon when its launcher has ended.
     with as_daemon(start.config.data_dir, Target(start.config.control_socket)):
         return _run_daemon(arguments, start, job)
 
@@ -161,9 +163,9 @@ def _run_daemon(arguments: argparse.Namespace, start: Start, job: Job | None) ->
     gc.freeze()
     gc.enable()
     log_to_stderr(config.node.log_level, config.node.log_format)
-    if job is not None and (warning := weakness(job)):
+    if job is not None and (warning := weakness(job)):  # settings that are allowed, but work badly
         logging.getLogger("gossipd").warning("%s", warning)
-    ready = _announcer(arguments, start)
+    ready = _ready_callback(arguments, start)
     try:
         trio.run(run_node, config, job, ready, lambda: _reload(arguments, start))
     except (AlreadyRunning, StartFailed) as error:
@@ -215,7 +217,8 @@ def recalled(arguments: argparse.Namespace) -> Start:
 def _reload(arguments: argparse.Namespace, first: Start) -> Config:
     """Read the configuration again after SIGHUP. Raises SchemaError.
 
-    The new settings are remembered too, so that a later backup contains their limits.
+    `first` is the daemon's original start. Unless the data directory has changed, the new settings
+    are remembered there too, so that a later backup contains the new privacy limits.
     """
     from dataclasses import replace  # imported here: --help should not wait for it
 
@@ -246,7 +249,7 @@ def _remember(start: Start) -> None:
         log.warning("this start is not remembered (%s): give its flags again next time", reason)
 
 
-def _announcer(arguments: argparse.Namespace, start: Start) -> Any:
+def _ready_callback(arguments: argparse.Namespace, start: Start) -> Any:
     """Return the function that the daemon calls when it is ready. That function remembers the
     settings, starts the questions about approving jobs, and prints how to use the daemon.
     """
