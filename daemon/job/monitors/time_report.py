@@ -53,7 +53,7 @@ class TimeReport:
         round.
         """
         time_use = self._use
-        upgrade = self._upgrade_advice()
+        upgrade_advice = self._upgrade_advice()
         limit, remedy = self._limit_and_remedy(time_use.limit(is_over=is_over))
         slow_peers = {*time_use.slow_peers, *told_slow} - {self._local.overlay.my_id}
         return {
@@ -63,7 +63,7 @@ class TimeReport:
             "bytes_received": time_use.whole.bytes_received,
             "plan": time_use.usual_plan if is_over else time_use.plan,
             "step_factor": time_use.step_factor,
-            "whole_models": upgrade if upgrade and self._would_compress() else "",
+            "whole_models": upgrade_advice if upgrade_advice and self._would_compress() else "",
             "limit": limit,
             "advice": remedy,
             "too_slow": self._too_slow(slow_peers) if slow_peers else "",
@@ -164,8 +164,8 @@ class TimeReport:
     def _would_compress(self) -> bool:
         """Whether the plan would compress if all partners could."""
         is_large = self._local.progress.model.size_bytes >= MIN_MESSAGE_BYTES
-        waits = (self._use.whole.share or 1.0) < GOOD_SHARE
-        return self._job.plan.bits > 0 or (self._has_plan and is_large and waits)
+        loses_much_time = (self._use.whole.share or 1.0) < GOOD_SHARE
+        return self._job.plan.bits > 0 or (self._has_plan and is_large and loses_much_time)
 
     def _upgrade_advice(self) -> str:
         """Say which members need an upgrade before messages can be compressed; '' if none does."""
