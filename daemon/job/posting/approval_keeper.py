@@ -230,7 +230,7 @@ class ApprovalKeeper:
         smallest = smallest_group(posted.job)
         recipients = posted.job.study.recipients
         has_changed = (smallest, recipients) != (board.smallest_before, board.recipients_before)
-        if has_changed and not (posted.refused or board.unapproved or local.is_outside):
+        if has_changed and self._may_run_here(posted):
             board.smallest_before = smallest
             board.recipients_before = recipients
             local.remember(
@@ -258,6 +258,9 @@ class ApprovalKeeper:
             approvals.named = approved
             approvals.not_training = not_training
             local.touch()
+
+    def _may_run_here(self, posted: PostedJob) -> bool:
+        return not (posted.refused or self._board.unapproved or self._local.is_outside)
 
     # What the owner needs to know.
 

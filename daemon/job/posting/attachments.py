@@ -125,7 +125,7 @@ class Attachments:
             raw = await trio.to_thread.run_sync(self._read_verified, want.scope)
         if raw is None:
             raise FetchFailed("this peer does not have this attachment")
-        return Blob(0, "", 0, raw)  # an attachment has no version, tensor layout or weight
+        return Blob(version=0, layout="", weight=0, data=raw)  # only `data` applies here
 
     async def _fetch_if_missing(self, digest: str) -> bool:
         """Fetch a missing attachment, asking one neighbour after the other. Returns whether this

@@ -116,7 +116,7 @@ class JobBoard:
             if not self.is_void:
                 raise JobRejected("the current job has the last version: revoke its author first")
             version = 1
-        return PostedJob(version, job, job.to_json(), Proof())
+        return PostedJob(version, job, text=job.to_json(), proof=Proof())
 
     def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
@@ -165,7 +165,7 @@ class JobBoard:
             return None
         if was_upgraded():
             raise JobRejected(UPGRADED)
-        return PostedJob(offer.version, job, offer.text, offer.proof, self.refusal(job))
+        return PostedJob(offer.version, job, offer.text, offer.proof, refused=self.refusal(job))
 
     def restore(self, offer: JobOffer, *, own: bool) -> None:
         """Restore the job after a restart; `own` if this peer's owner submitted it."""

@@ -168,7 +168,7 @@ class FinalModels:
         """
         models = self.posted()
         by_hash = {model.sha256: model for model in models.values()}
-        for peer, statement in self._of_older_members().items():
+        for peer, statement in self._older_statements().items():
             if statement.model_sha256 in by_hash:
                 models[peer] = replace(by_hash[statement.model_sha256], rounds=statement.rounds)
         return models
@@ -180,7 +180,7 @@ class FinalModels:
         own_model = models.get(local.overlay.my_id)
         if own_model is None:
             return None
-        older_statements = self._of_older_members()
+        older_statements = self._older_statements()
         live = local.trainers.live_others()
         members = {
             *models,
@@ -255,7 +255,7 @@ class FinalModels:
         for peer, count in counts.items():
             has_ended = peer not in unconfirmed
             alone = min(count, unmixed[peer]) if has_ended and peer in unmixed else None
-            by_member[peer] = Rounds(count, alone, has_ended)
+            by_member[peer] = Rounds(trained=count, alone=alone, has_ended=has_ended)
         return by_member
 
     def participation(self) -> str:
@@ -300,7 +300,7 @@ class FinalModels:
             parts += tally.inherited
         return {part.peer: part.rounds for part in sorted(parts, key=lambda part: part.rounds)}
 
-    def _of_older_members(self) -> dict[str, Statement]:
+    def _older_statements(self) -> dict[str, Statement]:
         """Return the final statements of the members that have posted nothing on FINAL."""
         peers_with_notice = {
             notice.peer for notice in self._notices.of_all(FINAL.name, self._local.progress.run)

@@ -227,7 +227,7 @@ class NoticeTransfer:
                 chains_sent.add(chain_id(identifier))
                 entries.append(notice)
             else:
-                entries.append(_with_chain(notice, ()))
+                entries.append(_with_chain(notice, chain=()))
         self._local.send(peer, NoticePage(request.offer, tuple(entries)))
 
     # The receiver.
@@ -236,7 +236,7 @@ class NoticeTransfer:
         """Take a neighbour's offer, which `advance` answers."""
         incoming = self._incoming.get(peer)
         if incoming is None or incoming.offer != offer:
-            self._incoming[peer] = _Incoming(offer, trio.current_time() + PATIENCE_S)
+            self._incoming[peer] = _Incoming(offer, deadline=trio.current_time() + PATIENCE_S)
         # The neighbour repeats its offer, so it has missed the answer. Send the answer again.
         elif incoming.request is not None:
             self._local.send(peer, incoming.request)

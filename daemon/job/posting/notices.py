@@ -289,7 +289,7 @@ class Notices:
             elif notice.run == run:
                 self._to_forward.setdefault(notice.key, "")
         for key in list(self._overruled.by_key):
-            self._choose(key, self._known(key), run)
+            self._choose(key, candidates=self._known(key), run=run)
         self._save()
         self._has_work.set()
 
@@ -310,9 +310,9 @@ class Notices:
         now = trio.current_time()
         while self._paused_until and next(iter(self._paused_until.values())) <= now:
             self._end_pause(next(iter(self._paused_until)))
-        senders = self._to_forward
+        sender_by_key = self._to_forward
         self._to_forward = {}
-        for key, sender in senders.items():
+        for key, sender in sender_by_key.items():
             if key in self._paused_until:
                 self._held[key] = sender
             elif (notice := self.table.get(key)) is not None:

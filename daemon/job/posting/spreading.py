@@ -199,7 +199,7 @@ class JobSpreader:
         approval = Approval(
             posted.run,
             posted.text,
-            kind_of(posted.job) if is_standing else "",
+            kind=kind_of(posted.job) if is_standing else "",
             lowered_for=posted.run if lowers else "",
             covers_growth="yes" if covers_growth else "",
         )
