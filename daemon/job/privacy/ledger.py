@@ -219,7 +219,11 @@ class Ledger:
         # counted steps. The result must stay above 0, because 0 means no limit.
         limit = max(1e-6, owner.epsilon - sum(declared_by_run.values())) if owner.epsilon else 0.0
         command = ScheduleNoise(
-            number, steps, limit, owner.delta, declared_by_run.get(self._run, 0.0)
+            round=number,
+            taken=steps,
+            epsilon=limit,
+            delta=owner.delta,
+            declared=declared_by_run.get(self._run, 0.0),
         )
         schedule, _ = await self._learner.call(command, NoiseScheduled)
         self._local.contribution.on_noise_scheduled(
