@@ -187,7 +187,7 @@ class LearnerProcess:
         read.
         """
         await trio.lowlevel.wait_readable(self._socket)
-        first_bytes, descriptors = channels.receive(self._socket, READ_BYTES, 1)
+        first_bytes, descriptors = channels.receive(self._socket, READ_BYTES, max_descriptors=1)
         try:
             data = bytearray(first_bytes)
             await self._read(data, PREFIX.size)

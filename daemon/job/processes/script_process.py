@@ -103,7 +103,8 @@ class ScriptProcess:
             # A script of an earlier attempt counts as crashed only if it has also trained in the
             # current attempt.
             has_crashed = code != 0 and attempt_at_last_turn == self._attempt
-            if attempt_at_start != self._attempt and not has_crashed:
+            is_of_earlier_attempt = attempt_at_start != self._attempt
+            if is_of_earlier_attempt and not has_crashed:
                 continue  # the script ran for an earlier job, or its owner ended it
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
