@@ -112,7 +112,12 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
     # `word` returns this peer's chain and a signature. Only the chain is needed here.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
-        FORMAT, signer.authority, chain, provenance.run, provenance.model_sha256, provenance.signed
+        format=FORMAT,
+        authority=signer.authority,
+        chain=chain,
+        run=provenance.run,
+        model_sha256=provenance.model_sha256,
+        signed=provenance.signed,
     )
     temporary_path = path.with_name(f".{path.name[:200]}.sealed")
     # The source closes first, since Windows cannot replace an open file.
@@ -160,7 +165,8 @@ def verify(path: Path) -> Verified:
                     "its provenance is of a later version of gossipd; upgrade this one"
                 )
             enclosed = msgspec.json.decode(text, type=Enclosed)
-            network, exporter = _check(enclosed, digest, bytes.fromhex(seal_text[len(digest) :]))
+            signature = bytes.fromhex(seal_text[len(digest) :])
+            network, exporter = _check(enclosed, digest, signature)
             provenance = Provenance(enclosed.run, enclosed.model_sha256, enclosed.signed)
             # Called only to decode every statement; an invalid statement raises an error.
             provenance.to_json()
