@@ -112,11 +112,11 @@ class Rounds:
         partners = self._counter.partners() or self._exchange.planner.joint_partners
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
-            number,
-            message,
-            done.seconds,
-            is_cut_off,
-            is_run_over,
+            round=number,
+            message=message,
+            local_s=done.seconds,
+            is_cut_off=is_cut_off,
+            is_run_over=is_run_over,
             is_idle=not done.steps,
             scaling=done.scaling,
         )
@@ -203,13 +203,13 @@ class Rounds:
         runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
         # The exchange calls `mix` when the partners' messages are here. Mixing changes the model,
         # so `mix` first waits for this event.
-        is_measured = trio.Event()
+        is_side_work_done = trio.Event()
         have_messages_arrived = trio.Event()  # for `Work.run_ahead`
         has_side_work = side_work or runs_ahead or self._evaluator.is_due
         # An error in the next round's steps. `mix` raises it.
         error_ahead: LearnerFailed | LearnerDied | None = None
 
-        async def measure() -> None:
+        async def do_side_work() -> None:
             nonlocal error_ahead
             async with trio.open_nursery() as nursery:
                 for work in side_work:
@@ -220,12 +220,12 @@ class Rounds:
                     await self._run_ahead(trained.round + 1, have_messages_arrived)
             except (LearnerFailed, LearnerDied) as error:
                 error_ahead = error
-            is_measured.set()
+            is_side_work_done.set()
 
         async def mix(gathered: Gathered, *, counts: bool) -> Averaged:
             have_messages_arrived.set()
             if has_side_work:
-                await is_measured.wait()
+                await is_side_work_done.wait()
             if error_ahead is not None:
                 raise error_ahead
             for meter in self._meters:
@@ -241,11 +241,11 @@ class Rounds:
         if not has_side_work:
             return await exchange()
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(measure)
+            nursery.start_soon(do_side_work)
             try:
                 return await exchange()
             except (LearnerFailed, LearnerDied) as error:
-                # Let `measure` end by itself: cancelling a command would kill the learner.
+                # Let the side work end by itself: cancelling a command would kill the learner.
                 failure = error
                 have_messages_arrived.set()
         raise failure  # outside the nursery, which would wrap it in an ExceptionGroup

@@ -102,7 +102,7 @@ class WatchedLearner:
     ) -> tuple[R, Buffer]:
         """Send the learner a command as `Learner.call` does, and track its progress."""
         gaps_s = self._gaps_s[type(command)]
-        call = _Call(self._limit_s(gaps_s), trio.current_time())
+        call = _Call(limit_s=self._limit_s(gaps_s), progressed_at=trio.current_time())
         is_idle = isinstance(command, RunLocal) and self._local.progress.ending.has_script_ended
 
         async def between_batches(working: Working) -> None:
