@@ -100,7 +100,7 @@ class MissedRuns:
         outcome = self._local.run_table.final_outcome_of(version)
         if outcome is not None and not await _is_final(memoryview(weights), outcome):
             raise FetchFailed("this run's final model is not stored here")
-        return version, Blob(metadata.round, metadata.layout, 0, weights)
+        return version, Blob(version=metadata.round, layout=metadata.layout, weight=0, data=weights)
 
     def received(self, wanted: Experiment) -> str:
         """Return the file name under which the learner finds a run's downloaded model; ''
@@ -171,8 +171,8 @@ class MissedRuns:
             return
         leader = posted.brief()["author"]
         for peer in sorted(local.overlay.links, key=lambda peer: (peer != leader, peer)):
-            is_able = peer in local.overlay.links and not local.ignores(peer)
-            if is_able and local.overlay.version_of(peer) >= EXPERIMENTS_SINCE:
+            may_be_asked = peer in local.overlay.links and not local.ignores(peer)
+            if may_be_asked and local.overlay.version_of(peer) >= EXPERIMENTS_SINCE:
                 yield peer
 
     async def _download(

@@ -154,7 +154,7 @@ class RunOwners:
         steps_fraction = self._local.progress.time_use.whole.share
         # The fraction is unknown if no round has run since this daemon started. Then do not
         # overwrite an earlier notice. But always send one, because the others wait for it
-        # (`_are_notices_due`).
+        # (`_awaits_last_notices`).
         if (
             steps_fraction is not None
             or self._notices.read(STEPS_SHARE, self._run).get(self._me) is None
@@ -167,7 +167,7 @@ class RunOwners:
         if not is_in_table(self._job):
             return
         with trio.move_on_after(LAST_NOTICES_S):
-            while self._are_notices_due():
+            while self._awaits_last_notices():
                 await self._local.news()
         self._note_expected()
         self._update(self._owners())
@@ -188,7 +188,7 @@ class RunOwners:
             versions = [self._notices.version(topic.name) for topic in topics]
             if local.progress.state.is_finished and versions != seen_versions:
                 seen_versions = versions
-                self._update(set())
+                self._update(peers=set())
             # The threshold for small cells decides which scores may be sent.
             if local.min_records != min_records:
                 min_records = local.min_records
@@ -222,7 +222,7 @@ class RunOwners:
         }
         return {peer for peer in members if not local.ignores(peer)} | self.trained() | {self._me}
 
-    def _are_notices_due(self) -> bool:
+    def _awaits_last_notices(self) -> bool:
         """Whether a member has its final model, but has not called `post` yet."""
         local = self._local
         # A member sends UNMIXED with its final model, and STEPS_SHARE in `post`. Older releases
@@ -286,7 +286,7 @@ class RunOwners:
         reports = self._final_models.rounds_by_member()
         unmarked = [owner for owner in owners if not owner.missing]
         for owner in unmarked:
-            report = reports.get(owner.peer, Rounds(0, None, has_ended=False))
+            report = reports.get(owner.peer, Rounds(trained=0, alone=None, has_ended=False))
             rounds = min(last_round, self._rounds_of(owner.peer, report, last_round))
             is_exact = self._is_report_exact(report)
             owner.rounds = rounds if is_exact else max(owner.rounds, rounds)
@@ -306,7 +306,20 @@ class RunOwners:
                 own_report = reports.get(self._me) if owner.peer == self._me else None
                 if own_report and self._is_report_exact(own_report):
                     owner.rounds = min(owner.rounds, own_report.trained - (own_report.alone or 0))
-        # Step 4: mark the owners that have too few rounds.
+        self._mark_missing(unmarked, reports, last_round, most_rounds, needed_rounds)
+
+    def _mark_missing(
+        self,
+        unmarked: list[Owner],
+        reports: dict[str, Rounds],
+        last_round: int,
+        most_rounds: int,
+        needed_rounds: float,
+    ) -> None:
+        """Set `missing` or `is_pending` for each owner with fewer than `needed_rounds`.
+
+        `most_rounds` are the rounds of the most active owner.
+        """
         ending = self._final_models.training() | self._final_models.merging()
         partners = self._notices.read(PARTNERS, self._run)
         split_off = mixed_rounds.rounds_split_off(
