@@ -136,7 +136,8 @@ def data_digest(store: JobStore, fingerprint: str) -> str:
     if not fingerprint:
         return ""
     if not (key := store.get(DATA_KEY)):
-        store.put({DATA_KEY: (key := secrets.token_hex(32))})
+        key = secrets.token_hex(32)
+        store.put({DATA_KEY: key})
     return hmac.new(bytes.fromhex(key), fingerprint.encode(), hashlib.sha256).hexdigest()
 
 

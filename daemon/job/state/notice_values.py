@@ -31,7 +31,7 @@ class Codec(Generic[T]):
 
 MALFORMED = (ValueError, msgspec.DecodeError, RecursionError)
 TEXT: Codec[str] = Codec(str, str)
-YES: Codec[bool] = Codec(lambda is_true: "yes" if is_true else "", bool)
+YES: Codec[bool] = Codec(encode=lambda is_true: "yes" if is_true else "", decode=bool)
 # Statistics of a table's numeric columns.
 SCALES: Codec[scales.Figures] = Codec(json.dumps, scales.read)
 # By site: when its ticket expires, or a value that says that the site has joined
@@ -129,7 +129,9 @@ class ReadyFlags:
     def decode(text: str) -> ReadyFlags:
         """Read a text. Unknown words are flags of later releases."""
         words = text.split()
-        return ReadyFlags("ready" in words, "members" in words, "begun" in words)
+        return ReadyFlags(
+            is_ready="ready" in words, lacks_members="members" in words, has_begun="begun" in words
+        )
 
 
 READY_FLAGS = Codec(ReadyFlags.encode, ReadyFlags.decode)
@@ -154,7 +156,7 @@ class Program:
         match = re.fullmatch(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})", text)
         if match is None:
             raise ValueError("no release and incarnation")
-        return Program(match[1], int(match[2]))
+        return Program(release=match[1], incarnation=int(match[2]))
 
 
 RELEASE = Codec(Program.encode, Program.decode)

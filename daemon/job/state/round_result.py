@@ -127,7 +127,7 @@ class RoundResult:
             return [self]
         local_s = (self.local_s or 0.0) / self.span
         steps_s = self.steps_s and self.steps_s / self.span
-        within = RoundResult(
+        without_exchange = RoundResult(
             neighbours=0,
             mixed=0,
             missing=0,
@@ -148,10 +148,10 @@ class RoundResult:
             exchange_round=self.round,
         )
         earlier = [
-            replace(within, round=number)
+            replace(without_exchange, round=number)
             for number in range(self.round - self.span + 1, self.round)
         ]
-        round_s = (self.round_s or 0.0) - len(earlier) * (within.round_s or 0.0)
+        round_s = (self.round_s or 0.0) - len(earlier) * (without_exchange.round_s or 0.0)
         return [*earlier, replace(self, local_s=local_s, steps_s=steps_s, round_s=round_s)]
 
     def with_halves(self, by: str) -> RoundResult:

@@ -140,7 +140,7 @@ class Sites:
         it, or has seen its certificate in a message.
         """
         self.follow()
-        self._keep(self._site_by_member | {peer: site})
+        self._apply_claims(self._site_by_member | {peer: site})
 
     def follow(self) -> None:
         """Update the sites from the member table, if that has changed. The first call loads the
@@ -160,9 +160,9 @@ class Sites:
         remembered = {
             peer: site for peer, site in self._site_by_member.items() if peer not in certified
         }
-        self._keep(certified | remembered)
+        self._apply_claims(certified | remembered)
 
-    def _keep(self, claims: dict[str, str]) -> None:
+    def _apply_claims(self, claims: dict[str, str]) -> None:
         """Apply the revocations to `claims`, the site of each member, and store the result."""
         # Begin with the sites whose member was revoked, so that `is_excluded` stays true for them.
         by_site: dict[str, list[str]] = {
