@@ -112,7 +112,7 @@ class Agreement:
         self._open_sum: _Sum | None = None
         self._failed_sum: _Sum | None = None  # kept until the blame for it is assigned
         self._summed = ""  # the sum digest of the last sum that this peer has completed
-        self._terms = GroupTerms(run, session, (), (), (), 0)  # this peer's own; empty at first
+        self._terms = GroupTerms(run, session, hears=(), approved=(), sit_out=(), smallest=0)
         # The notes that were last sent to all members. (None, None) makes both be sent again.
         self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
         # The result of `_candidates` from which `proposed` was computed.
@@ -135,7 +135,7 @@ class Agreement:
         effects += self._give_up_if_hopeless()
         self._blame_silent_members()
         self._propose()
-        mask_effects = self._mask()
+        mask_effects = self._mask_if_agreed()
         return [*effects, *self._changed_notes(), *mask_effects]
 
     @property
@@ -303,7 +303,7 @@ class Agreement:
         if self._offered is None:
             return []
         if not self._takes_part:
-            return self._give_up(Cause.WITHDRAWN, ())
+            return self._give_up(Cause.WITHDRAWN, peers=())
         # Before masking: the update is outdated if another member has a later joint model.
         if self._open_sum is None:
             return self._give_up(Cause.BEHIND, donors) if (donors := self.donors) else []
@@ -448,7 +448,7 @@ class Agreement:
                 idle.add(peer)
         return terms, idle
 
-    def _mask(self) -> list[Effect]:
+    def _mask_if_agreed(self) -> list[Effect]:
         """Open a sum and return its `MaskForGroup`, if it is time to mask."""
         if self._offered is None or self._open_sum is not None:
             return []
@@ -501,7 +501,9 @@ class Agreement:
         if not_idle and not self._approved.admits(group, not_idle, repeats=self._update_repeats):
             return None
         return MaskForGroup(
-            _digest((self._run, self.joint, ready_by_member)), self.joint, ready_by_member
+            sum_digest=_digest((self._run, self.joint, ready_by_member)),
+            joint=self.joint,
+            members=ready_by_member,
         )
 
     def _begin(self, mask: MaskForGroup) -> list[Effect]:
@@ -509,7 +511,7 @@ class Agreement:
         self._count_failure(mask.members)
         others = mask.members.keys() - {self._me}
         sessions = {peer: self._members[peer].terms.session for peer in others}
-        self._open_sum = _Sum(mask, self._now, others, sessions)
+        self._open_sum = _Sum(mask, began_s=self._now, missing=others, sessions=sessions)
         return [mask]
 
     def _starting(self) -> list[str]:
@@ -537,18 +539,18 @@ class Agreement:
             mask = self._admitted_mask(ids)
         ids_digest = _digest(ids) if ids else ""
         # Remember the proposal: a member may mask for it after this peer has proposed another
-        # group, and `_mask` then has to look up its ids.
+        # group, and `_mask_if_agreed` then has to look up its ids.
         if ids and self._offered is not None:
             self._proposals[ids_digest] = ids
             if len(self._proposals) > MAX_HEARD:  # drop the oldest proposal
                 del self._proposals[next(iter(self._proposals))]
         # A peer that is stuck reports that it takes no part, so that the others go on without it.
         standing = SumState(
-            self._run,
-            self.joint,
-            self._takes_part and self._makes_progress,
-            self._offered,
-            ids_digest,
+            run=self._run,
+            joint=self.joint,
+            takes_part=self._takes_part and self._makes_progress,
+            ready=self._offered,
+            ids_digest=ids_digest,
             sum_digest="" if mask is None else mask.sum_digest,
             has_masked=self._open_sum is not None,
             summed=self._summed,
@@ -589,7 +591,7 @@ class Agreement:
                 return False
             # A member that lacks keys masks by itself when they arrive. One that has all keys and
             # has not masked needs this peer's note: after a failed sum, it waits until all members
-            # report its sum digest (see the end of `_mask`).
+            # report its sum digest (see the end of `_mask_if_agreed`).
             lacks_keys = not standing.sum_digest
             return lacks_keys or standing.has_masked
 

@@ -226,10 +226,12 @@ class SumExchange:
         local = self._local
         weight = local.sizes.own if weighs_records(self._job) else 1
         ready = Ready(offered.key, float(weight), offered.exponents, offered.counts)
-        joint = Joint(number - 1, local.progress.position.earlier, offered.digest)
+        joint = Joint(
+            round=number - 1, earlier=local.progress.position.earlier, digest=offered.digest
+        )
         self._reporter.sums.repeats = offered.repeats
         self._driver.follow()
-        self._driver.handle(events.Offered(joint, ready, bool(offered.repeats)))
+        self._driver.handle(events.Offered(joint, ready, repeats=bool(offered.repeats)))
 
     async def _sum(self, trained: Trained, incoming: Incoming, offered: commands.SumOffered) -> str:
         """Agree on a group and run the sum, until the learner has the result or the agreement has
@@ -361,7 +363,9 @@ class SumExchange:
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
                 while delay_s and not (self._local.pause or self.peers_to_follow()):
-                    self._reporter.show(Waiting({}, f"the last sums have failed: {problem}"))
+                    self._reporter.show(
+                        Waiting(awaited={}, reason=f"the last sums have failed: {problem}")
+                    )
                     await self._local.changed()
         return averaged
 

@@ -110,8 +110,10 @@ class Served:
 
     def _put(self, mask: MaskForGroup, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
-        # The blob's version is the round of the sum, and its layout is the sum's digest.
-        self._open[peer, stream] = Blob(mask.joint.round + 1, mask.sum_digest, 0, data)
+        round_of_sum = mask.joint.round + 1
+        self._open[peer, stream] = Blob(
+            version=round_of_sum, layout=mask.sum_digest, weight=0, data=data
+        )
         self._added.unpark_all()
 
 
@@ -260,7 +262,8 @@ class Incoming:
                     )
                 except FetchFailed as error:
                     log.debug("no %s from %s: %s", kind, short(peer), error)
-                    if self._is_hopeless(peer, piece, error) and not piece.scope.cancel_called:
+                    is_hopeless = self._count_failure(peer, piece, error)
+                    if is_hopeless and not piece.scope.cancel_called:
                         self._on_event(Failed((peer,)))
                         return
                     await trio.sleep(RETRY_S)
@@ -281,7 +284,7 @@ class Incoming:
         if not has_slice_size:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered are no slice of this sum")
 
-    def _is_hopeless(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
+    def _count_failure(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
         """Count a failed request, and return whether it makes the sum fail. Before there is a
         group, no failure does.
         """
