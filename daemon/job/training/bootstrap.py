@@ -304,10 +304,8 @@ class Bootstrapper:
             count = len(self._local.overlay.graph.learners())
             return list(donors) if has_joint_model(self._job, count) else []
         # Donors that hold the same joint model announce equal forms.
-        donors_by_form = Counter(
-            form for form in forms.values() if isinstance(form, ChangesOfJoint)
-        )
-        most_common = max(donors_by_form, key=donors_by_form.__getitem__, default=None)
+        form_counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
+        most_common = max(form_counts, key=form_counts.__getitem__, default=None)
         return [peer for peer in donors if forms[peer] == most_common]
 
     async def _replace_fragment(
@@ -349,7 +347,13 @@ class Bootstrapper:
         earlier_rounds = self._highest_credible(map(view.earlier, models))
         payload: list[Payload] = [donation.model for donation in models.values()]
         is_last = fragment == self._fragments[-1]
-        command = Bootstrap(newest_round, weights, earlier_rounds, fragment, is_last)
+        command = Bootstrap(
+            round=newest_round,
+            weights=weights,
+            earlier=earlier_rounds,
+            fragment=fragment,
+            is_last=is_last,
+        )
         try:
             reply, _ = await self._learner.call(command, Bootstrapped, payload)
         except LearnerFailed as error:

@@ -124,9 +124,13 @@ def _saved_run(folder: Path) -> SavedRun:
     for path in checkpoint_files(folder):
         with contextlib.suppress(OSError, NoCheckpoint):
             return SavedRun(
-                folder, size, path, path.stat().st_mtime, read_checkpoint_metadata(path)
+                folder,
+                size,
+                newest=path,
+                saved_at=path.stat().st_mtime,
+                metadata=read_checkpoint_metadata(path),
             )
-    return SavedRun(folder, size, None, 0.0, None)
+    return SavedRun(folder, size, newest=None, saved_at=0.0, metadata=None)
 
 
 def drop_older_checkpoints(runs: Iterable[SavedRun], current: str) -> None:
@@ -219,7 +223,8 @@ def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
         return _is_same_run_of_experiment(job, earlier) and _has_same_inputs(job, earlier)
     if saved.run != gave_way or earlier is None:
         return False
-    return _version_of(run) == _version_of(saved.run) + 1 and is_fallback(job, earlier)
+    is_next_version = _version_of(run) == _version_of(saved.run) + 1
+    return is_next_version and is_fallback(job, earlier)
 
 
 def _is_same_run_of_experiment(job: Job, earlier: Job | None) -> bool:

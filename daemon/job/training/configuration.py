@@ -275,7 +275,7 @@ class Configuration:
             local.report("data.notes", {"run": posted.run, "notes": list(configured.notes)})
         progress.data.notes = configured.notes
         has_changed = await self._note_data(posted.run, configured)
-        await self._note_start(configured)
+        await self._note_contribution(configured)
         history = await self._history(posted.run) if configured.round else []
         # Metrics from before the last change of the data cannot be compared with later metrics.
         history = [
@@ -336,7 +336,7 @@ class Configuration:
         local.remember({CHANGE: change})
         return True
 
-    async def _note_start(self, configured: Configured) -> None:
+    async def _note_contribution(self, configured: Configured) -> None:
         """Record this learner's data and first model in this peer's contribution to the run."""
         digest = ""
         with suppress(StoreFailed):  # the store reports a full disk, and training goes on
