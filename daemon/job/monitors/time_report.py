@@ -44,13 +44,15 @@ class TimeReport:
         self._local = local
         self._job = job
         self._has_plan = has_plan
+        # `_use.whole` sums up the whole run, and `_use.usual_plan` is the median of recent plans.
         self._use = local.progress.time_use
 
     def to_json(self, *, is_over: bool, told_slow: Collection[str] = ()) -> TimeUse:
         """Return the value of the key `time` in the job's status.
 
-        `told_slow` lists the members that have reported that their connections are too slow for a
-        round.
+        The fraction of time in steps and the bottleneck refer to the recent rounds, or to the whole
+        run if it `is_over`. `told_slow` lists the members that have reported that their connections
+        are too slow for a round.
         """
         time_use = self._use
         upgrade_advice = self._upgrade_advice()
@@ -101,6 +103,7 @@ class TimeReport:
             case Limit.TRANSFERS:
                 return self._slowest_line(), self._transfer_remedy()
             case Limit.PARTNERS:
+                # The partner for whose steps this peer has waited longest.
                 slowest = next(iter(local.progress.waits.shares_by_peer()), None)
                 # If rounds wait for each other, a partner that gets its models late also ends its
                 # steps late. So the real cause is its line.
@@ -132,7 +135,7 @@ class TimeReport:
             return "this peer's line"
         if slowest is not None:
             return f"the line of {local.name_of(slowest)}"
-        if partners := local.progress.results.metrics.get("weights"):
+        if partners := local.progress.results.metrics.get("weights"):  # mixing weights, by partner
             return f"the transfers between this peer and {local.names_of(partners)}"
         return "the transfers of models"
 
@@ -140,7 +143,7 @@ class TimeReport:
         """Return the remedy for slow transfers: what makes them shorter or rarer."""
         job = self._job
         local = self._local
-        if self._use.trouble:
+        if self._use.trouble:  # a warning of the exchange (`daemon.job.exchange.troubles`)
             return self._use.trouble
         if obstacle := why_no_plan(job):
             remedy = f"{self._submit_with(self._longer_rounds())} ({obstacle} allows no plan)"
@@ -155,7 +158,7 @@ class TimeReport:
                 " (check overlay.upload_limit), or fewer trained weights (LoRA), or a larger batch"
             )
         elif self._has_plan or local.progress.model.size_bytes < MIN_MESSAGE_BYTES:
-            # Such messages are quick or tiny, so compression would not help.
+            # The plan has chosen not to compress, or the model is too small for compression.
             remedy = self._submit_with(self._longer_rounds())
         else:
             remedy = self._submit_with("plan.auto = true")
@@ -192,10 +195,12 @@ class TimeReport:
         return f"{text}, so most rounds go on without it; {self._transfer_remedy()}"
 
     def _longer_rounds(self) -> str:
+        """Return the change of the job's settings that makes rounds longer."""
         training = self._job.training
         if training.round_s:
             return "a longer training.round_s"
-        if self._has_plan and not self._job.plan.is_named:  # `local_steps` alone would end the plan
+        # The job has its plan only by default, and setting `local_steps` would turn that off.
+        if self._has_plan and not self._job.plan.is_named:
             return "more training.local_steps and plan.auto = true"
         return f"more training.{'local_epochs' if training.local_epochs else 'local_steps'}"
 
