@@ -1,8 +1,8 @@
 """Decides which members this peer's owner has approved as partners in secure sums.
 
 The owner approves them together with the job. This module keeps them up to date in
-`LocalPeer.approvals`. Read `daemon.job.state.approved_members` first: it says why they are needed,
-when an approval is open, and when an update repeats.
+`LocalPeer.approvals` (`daemon.job.state.approved_members`), whose field `named` has their ids. An
+*open* approval names no members yet: all that are present count, until this peer's first sum.
 
 It also fills in the smallest group of a submitted job. And it stores the smallest group and the
 recipients of the last job that could run here, so that the board notices a job that protects less.
@@ -12,10 +12,10 @@ Rules kept here:
   that are present. If they are too few, and this owner is not asked about such jobs, the approval
   stays open;
 - a later version of the job that needs no new approval gets the members of the last approval;
-- two kinds of job are submitted without the owner seeing who has joined meanwhile, and so keep the
-  members of the run before, even at the leader. One is a run that this peer's script submits. The
-  other only has dpsgd in place of scaffold: gossipd submits it when a member with an older release
-  joins, so a newcomer could otherwise get itself approved;
+- a job that is submitted automatically keeps the members of the run before, even at the leader,
+  because the owner has not seen who has joined meanwhile. There are two such jobs: a run that this
+  peer's script submits, and the *fallback* with dpsgd in place of scaffold, which gossipd submits
+  when a member with an older release joins;
 - a member that changes its key stays approved under its new id, and a revoked one does not. A
   member that is offline stays approved, because it may return;
 - a member whose release has no secure aggregation is never approved;
@@ -139,8 +139,8 @@ class ApprovalKeeper:
         return self._member_entries(posted, None if stays_open else members)
 
     def _replaced_run(self, job: Job, *, is_own: bool) -> str:
-        """Return the name of the previous run if `job` keeps its members by the rule above;
-        otherwise ''. `is_own` is true if this peer has submitted `job`.
+        """Return the previous run if `job` was submitted automatically, and so keeps that run's
+        members; otherwise ''. `is_own` is true if this peer has submitted `job`.
         """
         before = self._loaded
         if before is None:
@@ -156,9 +156,9 @@ class ApprovalKeeper:
         None leaves the approval open."""
         if not posted.job.privacy.secure_aggregation:
             return {}
-        # A peer whose updates repeat may sum only in the group of its last sum. An approval
-        # replaces that group by the approved members. An open approval clears it, which lifts the
-        # limit.
+        # `last_sum_members` is set only if this peer's updates repeat. The peer may then sum only
+        # in that group. An approval replaces the group by the approved members. An open approval
+        # clears it, which lifts the limit.
         required_group = frozenset[str]()
         if members is not None and self._local.approvals.last_sum_members:
             required_group = frozenset({*members, self._local.overlay.my_id})
@@ -247,12 +247,14 @@ class ApprovalKeeper:
             approvals.last_sum_members = last_group
             local.remember(last_sum_entry(last_group))
 
+        # `not_training` has the members that do not count in sums, even if they are approved.
         if approvals.named is None:  # the approval is open
             approvals.not_training = self._outside_study(posted.job, local.able_to_sum())
             return
         approved = frozenset(current_id_of(peer) for peer in approvals.named if current_id_of(peer))
         not_training = self._ineligible(posted.job, approved)
-        if approved != approvals.named:  # revocations expire, so the new ids must be stored
+        # Store the new ids, because the revocations that lead to them expire.
+        if approved != approvals.named:
             local.remember(approval_entry(posted.run, approved, approvals.origin))
         if approved != approvals.named or not_training != approvals.not_training:
             approvals.named = approved
@@ -296,8 +298,7 @@ class ApprovalKeeper:
         return unapproved - self._outside_study(posted.job, unapproved)
 
     def needed(self) -> frozenset[str]:
-        """Return the unapproved members if training waits, and approving them would let it go
-        on."""
+        """Return the `uncounted` members if training waits for their approval; otherwise none."""
         progress = self._local.progress
         if progress.state.is_finished:
             return frozenset()

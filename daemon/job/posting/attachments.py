@@ -37,7 +37,7 @@ class Attachments:
 
     def __init__(self, local: LocalPeer, data_dir: Path) -> None:
         self._local = local
-        self._folder = data_dir / "columns"
+        self._folder = data_dir / "columns"  # also holds code
 
     async def detached(self, job: Job) -> Job:
         """Store the parts of a job that are too long, and return it with their hashes instead.
@@ -85,6 +85,7 @@ class Attachments:
         yet."""
         if job.model.attached and not await self._fetch_if_missing(job.model.attached):
             return None
+        # This is None if the code is short, and so is in the job itself.
         attached_code = await trio.to_thread.run_sync(self._load_json, job.model.attached)
         return attached_code if isinstance(attached_code, str) else job.model.code
 
@@ -120,7 +121,7 @@ class Attachments:
     async def provide(self, want: Want) -> Blob:
         """Return the attachment that a neighbour requests by its hash. Raises FetchFailed."""
         raw = None
-        # `scope` is the hash. It becomes a file name, so it must not contain a path.
+        # `want.scope` is the hash. It becomes a file name, so it must not contain a path.
         if len(want.scope) == 64 and want.scope.isalnum():
             raw = await trio.to_thread.run_sync(self._read_verified, want.scope)
         if raw is None:
@@ -137,6 +138,7 @@ class Attachments:
             if overlay.version_of(peer) < FIRST_VERSION:
                 continue
             try:
+                # The hash is the request's scope. Attachments have no versions, so ask for 0.
                 _, data = await overlay.fetch(peer, digest, STREAM, 0, check=_check_size)
             except FetchFailed:
                 continue

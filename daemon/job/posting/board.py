@@ -7,9 +7,9 @@ their reason as a sentence, which is empty if there is none.
 Rules kept here:
 - all peers compare jobs by rank, and so end with the same job;
 - a job from the network is checked as strictly as a job file before it is accepted;
-- a job waits if its secure sums need fewer members than those of the previous job, or if the
-  previous job was a closed study and the new job has further recipients. This holds even if the
-  owner runs a script, or has given a standing approval;
+- a job waits for an approval if it *protects less* than the previous job: its secure sums need
+  fewer members, or it gives a closed study's results to further members (*recipients*). This holds
+  even if the owner runs a script, or has given a standing approval;
 - after a restore from a backup, the owner may have withdrawn, so any job waits for an approval
   (`daemon.storage.stale_state`).
 """
@@ -100,10 +100,10 @@ class JobBoard:
 
     def proposal(self, job: Job) -> PostedJob:
         """Prepare a job that this peer's owner submits: give it a higher version than the current
-        job. The result is not signed yet, and its code is trusted.
+        job. The result is not signed yet. The owner's limits on code and files do not apply to it.
 
-        Raises JobRejected if there is no higher version, or if the owner's settings require more
-        privacy.
+        Raises JobRejected if there is no higher version, if the owner's settings require more
+        privacy, or if this daemon has to be restarted first.
         """
         if was_upgraded():  # another release was installed while this daemon runs
             raise JobRejected(UPGRADED)
@@ -121,10 +121,10 @@ class JobBoard:
     def approval_by_submission(self, posted: PostedJob, *, is_repeat: bool = False) -> Approval:
         """Return the approval of a job that this peer's owner submits, before it is posted.
 
-        A job can ask the sites to lower their threshold for small cells. An owner who submits a new
-        request approves it. But the request may just be copied from the current job, which another
-        member may have written. It then counts as approved only if the owner had approved it for
-        the current job, and no site is new.
+        A job can ask the sites to lower their threshold for small cells, and `lowered_for` records
+        that the owner agrees. An owner who submits a new request agrees to it. But the request may
+        just be copied from the current job, which another member may have written. The owner then
+        agrees only if they had agreed for the current job, and no site is new.
 
         `is_repeat` is true if the owner submits the same job again on purpose (`job.repeat`).
         """
@@ -236,8 +236,8 @@ class JobBoard:
 
     def _why_job_waits(self, posted: PostedJob) -> str:
         """Return why a job needs the owner's approval, or '' if it does not."""
-        # The order matters: only an approval of exactly this run covers a job that protects less,
-        # and after a restore not even that.
+        # The order matters. After a restore, no earlier approval counts. A job that protects less
+        # needs an approval of exactly this run, so it is checked before standing approvals.
         if self.is_restored:
             return f"{RESTORED}, so {posted.job.name} needs your approval"
         if posted.run == self.approval.run:
@@ -262,7 +262,8 @@ class JobBoard:
         """Say how a job protects less than the previous job; '' if it does not, or if the owner is
         not asked.
         """
-        # `asks` does not count the data of an owner's own training script as private.
+        # `asks` does not count a script's data as private. Its owner is still asked about a job
+        # that protects less, unless the settings say never to ask.
         asks_about_script = job.trains_script and self.approve != "never"
         if not (self.asks(job) or asks_about_script):
             return ""
@@ -278,7 +279,8 @@ class JobBoard:
         return "" if job.trains_script or has_no_data or is_public(source) else source
 
     def allowed_source(self) -> str:
-        """Return the current job's data source; OWN without a job, or if that is not allowed.
+        """Return the current job's data source. Returns OWN, which names no data, if there is no
+        job or if its source is not allowed.
 
         A path that is not allowed must not even be looked up: for //server/share, Windows logs in
         to that server as the owner."""

@@ -6,7 +6,8 @@ its final model. Only equal hashes count as the same model.
 Rules kept here:
 - members are compared by their *shared* tensors, which they exchange. Personal layers and counters
   may differ;
-- release 0.3 posts no such notice, but its final statement has the hash of its whole model;
+- an *older* member, of release 0.3, posts no such notice. Its final statement is used instead,
+  which has only the hash of the whole model;
 - if a merge has left several models, one model prevails, and the other members adopt it. It is the
   model whose members have together trained the most rounds; in a tie, the model that was posted
   first. So idle members and late joiners cannot outvote a member that has trained. All members
@@ -98,7 +99,7 @@ class FinalModels:
         self._post(None)
 
     def _post(self, end: FinalHashes | str | None) -> None:
-        # At once, because `gossipd run` stops its daemon after the end.
+        # Send it at once, because `gossipd run` stops its daemon right after the run's end.
         self._notices.publish(FINAL, end, run=self._local.progress.run, at_once=True)
 
     # The others.
@@ -116,6 +117,7 @@ class FinalModels:
         local = self._local
         ends = self._notices.read(FINAL, local.progress.run)
         peers = {peer for peer, end in ends.items() if end == MERGING}
+        # `left_out` has the members that do not train this run.
         return (peers & local.trainers.live_others()) - local.members.left_out
 
     def training(self) -> set[str]:
@@ -123,8 +125,9 @@ class FinalModels:
         local = self._local
         run = local.progress.run
         peers = {peer for peer, statement in self._statements().items() if not statement.is_final}
-        # Neighbours also report their states, which are more recent than statements. One that is
-        # still loading the job (STARTING) may train afterwards, so its statement decides.
+        # For neighbours, use their reported states, which are more recent than statements. But a
+        # neighbour that is still loading the job (STARTING) may train afterwards, so it stays as
+        # its statement says.
         for peer, state in local.view.states().items():
             if state.run == run and state.life.takes_part:
                 peers.add(peer)
@@ -138,7 +141,7 @@ class FinalModels:
 
     def prevailing(self) -> dict[str, int]:
         """Return the members that hold the prevailing model, each with the rounds that it has
-        trained. A model can prevail only if a live member holds it.
+        trained.
         """
         local = self._local
         models = self._models_with_older_members()
@@ -152,7 +155,8 @@ class FinalModels:
             first_at = min(models[peer].at for peer in holders)
             return sum(holders.values()), -first_at, min(holders)
 
-        # This excludes an imported model, which is posted with 0 rounds.
+        # A candidate needs a live holder, and a holder with rounds. An imported model is posted
+        # with 0 rounds, so it is no candidate.
         candidates = [
             holders
             for holders in holders_by_model.values()
@@ -161,7 +165,7 @@ class FinalModels:
         return max(candidates, key=rank, default={})
 
     def _models_with_older_members(self) -> dict[str, FinalModel]:
-        """Return `posted`, and add the members of release 0.3 that have one of those models.
+        """Return the result of `posted()`, plus the older members that have one of those models.
 
         Their statements have only the hash of the whole model. The hash of its shared tensors is
         known only if another member has posted the same model.
@@ -293,8 +297,8 @@ class FinalModels:
         # rounds from 0.
         if local.progress.position.earlier:
             return {}
-        # Each statement, and this peer's tally, lists all members' rounds in the earlier model. If
-        # they disagree, the highest number wins, because it is sorted last.
+        # `inherited` lists all members' rounds in the earlier model. Each statement and this peer's
+        # tally has such a list. If they disagree, the highest number wins: it is sorted last.
         parts = [part for statement in statements for part in statement.inherited]
         if (tally := local.contribution.tally) is not None:
             parts += tally.inherited

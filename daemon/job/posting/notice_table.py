@@ -30,7 +30,8 @@ log = logging.getLogger("gossipd.train")
 # Overflow rule: further notices are ignored.
 MAX_BYTES = 16 << 20  # the limit for the texts of all notices together
 MAX_TOPICS = 32  # The limit for one member. It leaves room for the topics of later releases.
-# A notice from an older peer gains a field when it is forwarded, and must still fit an envelope.
+# The margin lets a notice still fit into a note when it is forwarded. A notice from an older peer
+# then gains a field, and one about an added job is wrapped in an `InJob`.
 MAX_NOTICE_BYTES = MAX_NOTE_BYTES - 64
 
 Key = tuple[str, str]  # member and topic
@@ -78,7 +79,8 @@ class NoticeTable:
         self._by_topic: dict[str, dict[str, Notice]] = {}
         self._by_id: dict[bytes, Notice] = {}
         self._ids: dict[Key, bytes] = {}
-        self._by_unbound_id: dict[bytes, Notice] = {}  # as older releases know them
+        # Older releases get a notice without its second signature, and so know it by another id.
+        self._by_unbound_id: dict[bytes, Notice] = {}
         # The certificate chains by `chain_id`, and how many notices use each chain.
         self._chains: dict[bytes, Chain] = {}
         self._chain_uses = Counter[bytes]()
@@ -139,7 +141,7 @@ class NoticeTable:
         self._count(notice, identifier, +1)
 
     def remove(self, notice: Notice) -> None:
-        """Forget a notice of this table."""
+        """Remove a notice, and the index entries that only it has used."""
         identifier = self._ids.pop(notice.key)
         del self._by_topic[notice.topic][notice.peer]
         del self._by_id[identifier]
@@ -157,7 +159,9 @@ class NoticeTable:
             del self._chains[chain_id(identifier)]
 
     def _count(self, notice: Notice, identifier: bytes, change: int) -> None:
-        """Update the counters after a notice was added (`change` is +1) or removed (−1)."""
+        """Update the counters after a notice was added (`change` is +1) or removed (−1), and mark
+        it for the next `save` if its topic is stored.
+        """
         self._chain_uses[chain_id(identifier)] += change
         self._topic_counts[notice.peer] += change
         self._text_bytes += change * len(notice.text)

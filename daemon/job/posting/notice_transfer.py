@@ -2,7 +2,7 @@
 
 A notice's *id* has 20 bytes: the first 12 of the SHA-256 of the whole `Notice` message, then the
 first 8 of the SHA-256 of its certificate chain. Both are hashed as msgpack in its shortest form.
-The notice is hashed as the link's protocol version has it, and an empty `job_signature` is omitted.
+The field `job_signature` is left out if it is empty, or if the neighbour is too old to know it.
 
 Since protocol version 20, each job repeats three steps in each direction of a link:
 
@@ -13,8 +13,8 @@ Since protocol version 20, each job repeats three steps in each direction of a l
    WITH_CHAIN (2). While it awaits one of these notices from another neighbour, it delays its
    answer, for at most PATIENCE_S.
 3. Unless all wishes are SKIP, the sender sends `NoticePage(offer, notices)`, with an entry for each
-   id. The entry is nil if the notice is not wanted, was replaced, or may no longer be sent. A chain
-   is empty unless it was asked for, and no earlier entry of the page has it. A notice above
+   id. The entry is nil if the notice is not wanted, was replaced, or may no longer be sent. Only
+   the first entry that needs a requested chain has it; all other chains are empty. A notice above
    PAGE_BYTES goes before the page as a plain `Notice`, and its entry is nil. The receiver puts the
    chains back, drops a notice that then has another id, and verifies the rest as any notice.
 
@@ -25,8 +25,8 @@ A new offer replaces the one before, and a request or page for any other offer i
 A neighbour of an earlier version gets plain `Notice` messages, at most OLDER_PER_S a second.
 
 Rules kept here:
-- a neighbour gets no id of a notice that `daemon.job.state.gate` keeps from it. Nor can it learn
-  of such a notice by offering a guessed id (`_answer`);
+- `local.gate` decides which notices a neighbour may receive. It gets no id of any other notice, nor
+  can it learn of one by offering a guessed id (`_answer`);
 - a queue has each (member, topic) once, so it is never longer than the table. The newest go first;
 - all jobs share a neighbour's pauses, because they share its limits (`overlay.links.rate_limits`).
 """
@@ -160,8 +160,9 @@ class NoticeTransfer:
         local = self._local
         limit = MAX_OFFERED
         if outgoing.offer is not None:
-            # The last offer got no answer. Check its notices against the gate again, but add no
-            # notices, so that a late answer still matches.
+            # The last offer got no answer. Queue its notices again, so that `_next_page` checks
+            # whether they may still be sent. Take no more than before: the new offer then usually
+            # equals the old one, and a late answer still matches.
             limit = len(outgoing.offer.split())
             for identifier in outgoing.offer.split():
                 if (unanswered := self._table.with_id(identifier)) is not None:
@@ -185,7 +186,9 @@ class NoticeTransfer:
         return self._table.id_of(notice)
 
     def _next_page(self, peer: str, queue: dict[Key, None], limit: int) -> list[Notice]:
-        """Take up to `limit` notices that fit a page from the end of a queue, in its order."""
+        """Remove up to `limit` notices that fit a page from the end of a queue. They are returned
+        in the order in which they were queued.
+        """
         notices: list[Notice] = []
         size = 0
         while queue and len(notices) < limit:
@@ -257,6 +260,7 @@ class NoticeTransfer:
                 wanted.add(identifier)
             elif peer in self._outgoing and identifier == self._id_for(peer, notice):
                 self._outgoing[peer].queue.pop(notice.key, None)  # the neighbour has it
+        # Wait if another neighbour was asked for a wanted notice, until either deadline passes.
         for other in self._incoming.values():
             until = min(incoming.deadline, other.deadline)
             if now < until and not wanted.isdisjoint(other.wanted):

@@ -23,7 +23,9 @@ return a selection of notices:
     of_revoked   all    only revoked                  included
 
 Rules kept here:
-- only a member's newest notice on each topic counts, with the exceptions of `notice_forms`;
+- only a member's newest notice on each topic counts. The exceptions protect bound notices
+  (`notice_forms`): above all, an unbound notice cannot lift a bound *halt*, which is a withdrawal
+  or an order to stop. A notice that does not count now, but may later, is kept as *overruled*;
 - a notice that its member did not sign, or signed for another job, ends the link to its sender;
 - a newer notice replaces one that waits to be forwarded, so a member cannot make other peers send
   more than one notice per topic every PASS_S seconds;
@@ -231,7 +233,8 @@ class Notices:
         self._has_work.set()  # other offers may have waited for this page
         try:
             for notice in notices:
-                # Verify first, so that a neighbour cannot fake a restore from a snapshot.
+                # Report the sign of a restore to `timeline`. Verify the notice first, so that a
+                # neighbour cannot fake that sign.
                 if self._is_lost(notice):
                     self._signatures.verify(notice)
                     self._local.timeline.on_unknown_notice(notice)
@@ -241,8 +244,8 @@ class Notices:
                 if any(outdates(known, notice, run) for known in self._known(notice.key)):
                     continue
                 self._signatures.verify(notice)
-                # Drop a relay's notices, but keep the link: an honest neighbour of an older release
-                # forwards them.
+                # A relay-only member's notices do not count. They are no reason to end the link,
+                # because an honest neighbour of an older release forwards them.
                 if not is_relay(notice.proof.chain):
                     self._accept(notice, sender=sender)
         finally:
@@ -361,7 +364,9 @@ class Notices:
         self._local.notice_authors = self.table.authors
 
     def _accept(self, notice: Notice, *, sender: str) -> None:
-        """Keep a notice and pass it on, unless it is about an earlier run or there are too many."""
+        """Keep a notice, unless it is about an earlier run or the table is full, and queue it for
+        forwarding if it counts. `sender` is '' for this peer's own notice.
+        """
         if _is_superseded(notice.run, self._local.progress.run):
             return
         if not (self.table.has_room_for(notice) and self._overruled.has_room_for(notice)):
@@ -373,11 +378,12 @@ class Notices:
             return
         key = notice.key
         run = self._local.progress.run
+        # The known notices that could still count beside the new one.
         rivals = [known for known in self._known(key) if not outdates(notice, known, run)]
         self._choose(key, [notice, *rivals], run)
         counting = self.table.get(key)
         if counting is notice:
-            self._to_forward[key] = sender
+            self._to_forward[key] = sender  # replaces the '' of `_choose`, to skip the sender
         elif counting is not None and would_lift(notice, counting):
             self._on_not_lifted(counting)
 
@@ -392,15 +398,16 @@ class Notices:
         overlay = self._local.overlay
         if halt.key != (overlay.my_id, WITHDRAWAL.name):
             log.warning(NOT_LIFTED, self._local.name_of(halt.peer), halt.text)
-        elif overlay.signer.knows(overlay.members.me):
+        elif overlay.signer.knows(overlay.members.me):  # this peer's certificate is valid now
             # It is this peer's own withdrawal. Older peers believe the later notice, so post the
             # withdrawal again. An order to stop is not repeated like this, because another author
             # may have resumed the job since.
             self.post(halt.topic, halt.text)
 
     def _choose(self, key: Key, candidates: list[Notice], run: str) -> None:
-        """Put the candidate that counts into the table. Keep the others, so that the result does
-        not depend on their order of arrival."""
+        """Put the candidate that counts into the table, and queue it for forwarding if it is new
+        there. Keep the others as overruled, so that the order of arrival does not matter.
+        """
         candidates = [notice for notice in candidates if not _is_superseded(notice.run, run)]
         notice = prevailing(candidates, run) if candidates else None
         self._overruled.put(key, [other for other in candidates if other is not notice])

@@ -2,8 +2,9 @@
 
 Reports and signed exports name the sites behind a model. There is no server that knows them, so
 each site sends its statement to all members as a notice. Here, every member that trains counts as a
-site. `daemon.job.provenance` explains gaps and inherited parts, and `daemon.job.state.contribution`
-has the `Tally` from which this peer's statement is made.
+site. This peer's statement is made from its `Tally` (`daemon.job.state.contribution`). A statement
+also has *inherited* parts, which are the sites' contributions to an earlier run that this run
+continues, and *gaps*, which are reasons why contributors may be missing.
 
 A site may be gone before the end, while its training stays in the model. So it signs a statement
 before it first shares its trained model, again whenever its rounds have doubled or it stops, and a
@@ -11,9 +12,9 @@ before it first shares its trained model, again whenever its rounds have doubled
 that contributed to that model.
 
 Rules kept here:
-- until this peer's model is final, its provenance accepts every site that has shared a model, if
-  this peer has received any. That includes blocked and revoked members, whose training arrives
-  through other members;
+- once this peer has received any model, the training of every site that has shared one may be in
+  it. So the provenance accepts all such sites until this peer's model is final. That includes
+  blocked and revoked members, whose training arrives through other members;
 - after that the provenance is frozen. It still updates the statements of its sites until they are
   final, and adds sites that end with the same model;
 - a peer may end with a model that it has *adopted*: copied from others in place of its own
@@ -62,7 +63,7 @@ class ProvenanceKeeper:
         self._notices = notices
         self._board = board
         self._posted: PostedJob | None = None  # the job of the run that `_kept` belongs to
-        self._kept = Kept()
+        self._kept = Kept()  # the provenance in its stored form; `signed` has the statements by id
         self._stored: dict[str, str] = {}  # the entries last written to the store
         self._adopted_contributors = frozenset[str]()  # empty unless the final model was adopted
         self._last_inputs: object = None  # lets `update` skip the notices if nothing has changed
@@ -99,7 +100,8 @@ class ProvenanceKeeper:
             while True:
                 self.update()
                 if self._local.progress.state is State.TRAINING:
-                    # Rounds do not wake this task, so poll. A crash loses the last WRITE_S.
+                    # Rounds do not wake this task, so poll. After a crash, the tally lacks the
+                    # rounds of at most WRITE_S seconds.
                     with trio.move_on_after(WRITE_S):
                         await self._until_not_training()
                 else:
@@ -116,8 +118,8 @@ class ProvenanceKeeper:
 
         With `at_once`, this peer's statement is renewed even if its rounds have not doubled."""
         local = self._local
-        # This is called regularly, so also retry the run table's writes that have failed on a full
-        # disk. An empty write does that.
+        # This is not part of the provenance, but needs a regular call: an empty `put` makes the
+        # table of runs retry the writes that have failed on a full disk.
         local.run_table.put({})
         posted = self._posted
         tally = local.contribution.tally
@@ -230,7 +232,8 @@ class ProvenanceKeeper:
     def _collect_statements(self, tally: Tally) -> None:
         """Bring the provenance in line with the received statements, by this module's rules."""
         provenance = self._kept
-        # The first call with a final model still accepts sites. It freezes the provenance.
+        # The provenance is frozen once it has the final model's hash. The first call with a final
+        # model stores that hash only below, and so still accepts new sites.
         is_frozen = tally.has_final_model and tally.model_sha256 == provenance.model_sha256
         provenance.model_sha256 = tally.model_sha256
         self._adopted_contributors = self._find_adopted_contributors(tally)
@@ -255,7 +258,8 @@ class ProvenanceKeeper:
         has_same_model = statement.is_final and statement.model_sha256 == provenance.model_sha256
         previous = provenance.signed.get(peer)
         if previous is not None:
-            # A frozen provenance replaces a final statement only by one about its own model.
+            # The site is in the provenance already, so its statement is updated. But if that is
+            # final and the provenance is frozen, the new one must have this peer's final model.
             return not is_frozen or has_same_model or not previous.read().is_final
         if len(provenance.signed) >= MAX_SIGNED_SITES:
             return False
@@ -347,8 +351,9 @@ class ProvenanceKeeper:
             is_exact = sizes.are_recorded_exactly(job)
             records = tally.records if is_exact else sizes.about(tally.records)
 
-        # With an adopted model, the statement becomes final once the contributors are known.
-        # Earlier releases (the gap OLDER) never list them, so waiting would be in vain.
+        # With an adopted model, the statement becomes final only once the contributors are known.
+        # The gap OLDER means that an earlier release has trained the model. Such a release never
+        # lists contributors, so waiting would be in vain.
         awaits_contributors = (
             tally.is_taken and not self._adopted_contributors and OLDER not in tally.gaps
         )

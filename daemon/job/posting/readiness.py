@@ -1,7 +1,8 @@
 """Tells whether this peer is ready to train the current run, and decides when a study begins.
 
 Some jobs wait before their first round: for a minimum number of peers, for scripts or, in a study,
-for all expected sites. Owners see each site's standing in the roster, which is built here.
+for all expected sites. This module also builds the roster, which shows the owners each site's
+*standing*, such as ready, away or not invited.
 
 Neighbours report their states over their links. For all other members, each peer of such a job
 sends a notice on the topic READY, from which `daemon.job.members` knows who is ready.
@@ -9,9 +10,10 @@ sends a notice on the topic READY, from which `daemon.job.members` knows who is 
 Rules kept here:
 - a study begins when one of its sites finds all expected sites ready, and has its links to them.
   That site stores this and tells the others, so a restart or a replacement does not wait again;
-- with secure aggregation, a site is ready only when its owner has approved all the others.
-  Otherwise some would sum among themselves;
-- if b members may be Byzantine, more than b sites must say that the study has begun.
+- with secure aggregation, a site counts as ready only when its owner has approved all the others.
+  Until then its flags have `lacks_members`. Otherwise some sites would sum among themselves;
+- if b members may be Byzantine, a peer believes that the study has begun only when more than b
+  sites say so.
 """
 
 from __future__ import annotations
@@ -65,7 +67,7 @@ class Readiness:
     def __init__(
         self, local: LocalPeer, notices: Notices, board: JobBoard, first: LocalPeer
     ) -> None:
-        """`first` is this peer's state in the network's first job."""
+        """`first` is this peer's state in the network's first job; `local` itself in that job."""
         self._local = local
         self._notices = notices
         self._board = board
@@ -123,8 +125,8 @@ class Readiness:
         local = self._local
         # Right after a new version of the job has arrived, `progress` is still that of the old run.
         is_ready_for_run = local.progress.run == run and local.progress.is_ready
-        # In a job that is no study, "ready" means that this peer counts towards
-        # `training.min_peers`, which needs a model that can be averaged.
+        # A site is ready even while it still fetches its neighbours' model. In a job that is no
+        # study, a ready peer counts towards `training.min_peers`, so its model must be able to mix.
         state = local.progress.state
         is_ready = state.is_ready if job.study.sites else state.can_mix
         if not is_ready_for_run or not is_ready or self._board.unapproved:
@@ -269,7 +271,8 @@ class Readiness:
             return Standing.DECLINED if kind == reasons.DECLINED else Standing.WITHDRAWN, ""
         if entry is None or not overlay.members.is_live(peer):
             return Standing.AWAY, ""
-        # `older` is partly a guess. A notice about this run proves that the member can read it.
+        # `older` has the members whose release seems too old to say whether they are ready. That is
+        # partly a guess, and a notice about this run proves that the member can read the job.
         if peer in local.members.older and not has_reported:
             return Standing.TOO_OLD, Message(
                 "its gossipd cannot read a job with a roster",
@@ -277,7 +280,7 @@ class Readiness:
             )
         if local.closed_group.is_too_old(peer):
             return Standing.TOO_OLD, "a closed study needs gossipd 0.4.0"
-        if local.is_outside:
+        if local.is_outside:  # the study is closed, and this peer is none of its sites
             return Standing.NOT_SHOWN, "only the sites of a closed study see each other's states"
         # `entry.learner` says whether the member trains this job. In an added job, that is true
         # only once its owner has joined the job.

@@ -6,7 +6,8 @@ a new job offers it to its other neighbours at once. The board judges the job; t
 storing and sending.
 
 Restoring a snapshot of this peer's disk could bring back a permission that the owner has ended. So
-`timeline.mark()` follows each such end, and lets this peer detect the restore (`daemon.snapshots`).
+after each such end, `timeline.mark()` leaves a signed mark at the other members. A restored peer
+gets back a mark that it does not know, and so detects the restore (`daemon.snapshots`).
 
 The owner makes three kinds of decision:
 - whether a job may train here (`approve`);
@@ -129,7 +130,7 @@ class JobSpreader:
         except OSError as error:
             reason = f"the columns cannot be stored: {error.strerror or error}"
             raise StoreFailed(reason) from None
-        self.check_author()  # the current job may have become void, which lowers its rank
+        self.check_author()  # the current job may have become void; any job then replaces it
         self.check_neighbours(job)
         job = self.approval_keeper.with_smallest_group(job)
         posted, approval = await self._sign_and_store(job, is_repeat)
@@ -220,8 +221,9 @@ class JobSpreader:
         self._local.remember(_approval_entries(self.board.approval))
 
     def forget_decisions(self, *, waits: bool) -> None:
-        """Forget the owner's decisions after a restore from a snapshot, as `stale_state` does in
-        the store. If `waits` is true, the job needs a new approval, whatever the settings say.
+        """Forget the owner's decisions after a restore from a snapshot, but only in memory;
+        `daemon.storage.stale_state` clears the store. If `waits` is true, the job needs a new
+        approval, whatever the settings say.
         """
         self.board.approval = Approval()
         self.board.is_restored = self.board.is_restored or waits
@@ -256,7 +258,9 @@ class JobSpreader:
         return sorted({*self._allowed_by_settings, *new_permitted})
 
     def defer(self, job: Job) -> None:
-        """Keep the command line's job for later: this peer has yet to join, or its store failed."""
+        """Keep the job that was named on the daemon's command line until it can be submitted. This
+        peer has yet to join the network, or its store has failed.
+        """
         self._deferred = job
 
     def take_deferred(self) -> Job | None:
@@ -269,7 +273,7 @@ class JobSpreader:
         return deferred
 
     def report_ignored(self, job: Job) -> None:
-        """Tell the owner that the command line's job is ignored, if the network has another."""
+        """Tell the owner that the command line's `job` is ignored, if the network's job differs."""
         posted = self.board.posted
         if posted is None:
             return
@@ -336,7 +340,9 @@ class JobSpreader:
             self._local.send(peer, JobRequest())
 
     def allow(self, names: tuple[str, ...], jobs_from: str) -> None:
-        """Apply new settings: the `names` of learner.allow, and which roles may submit jobs."""
+        """Apply new settings: the `names` of learner.allow, and which roles may submit jobs
+        (`jobs_from`). Then ask the neighbours for their jobs, which may be accepted now.
+        """
         self._allowed_by_settings = names
         self._apply_allowed_names()
         self._authors.take_from(jobs_from)
@@ -405,8 +411,8 @@ class JobSpreader:
         """Whether a job from a neighbour carries this peer's signature, but is newer than the last
         job that the store knows to have signed. That is a sign of a restore from a snapshot.
 
-        The signature alone would prove nothing, because an own job also returns without a restore:
-        after a void job, or if a crash has interrupted `job.add`.
+        The signature alone would prove nothing. A neighbour also sends this peer its own job if the
+        current job has become void, or if a crash has interrupted the command `job.add`.
         """
         if posted.brief()["author"] != self._local.overlay.my_id or self.board.is_void:
             return False

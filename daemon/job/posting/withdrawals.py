@@ -91,8 +91,8 @@ class Withdrawals:
 
     @contextmanager
     def serving(self) -> Iterator[None]:
-        """Wrap the answer to a member's request, so that a withdrawal cancels it. A request may
-        wait long for its blob.
+        """Run a block that serves a member's request for a blob. The block may wait long for that
+        blob, so a withdrawal cancels it.
 
         Raises FetchFailed if the owner has withdrawn, or withdraws meanwhile. The same holds after
         a restore from a backup, which may have lost a withdrawal.
@@ -127,9 +127,9 @@ class Withdrawals:
         if board.withdrawal or notice is None or notice.text not in (DECLINED, WITHDRAWN):
             return
         # The notice says "withdrawn", but there is no file. Either a restore has lost the file, or
-        # the owner has taken the withdrawal back. It is the latter if the owner has approved the
-        # job since the restore, or if the notice is newer than the restore (`stale_at`; 0 without
-        # one).
+        # the owner has taken the withdrawal back. The owner has done so if they have approved the
+        # job since the restore, or if the notice is newer than the restore. `stale_at` is the time
+        # of the last restore, or 0.
         has_approved_since = board.approval.run and not board.is_restored
         if has_approved_since or notice.proof.at > stale_at(self._local.store):
             return
@@ -149,9 +149,10 @@ class Withdrawals:
         return self._notices.is_published(WITHDRAWAL, self._board.withdrawal)
 
     def _update(self) -> None:
-        # Neighbours treat a notice as forged in two cases, so announce in neither:
-        # - it was signed before this peer joined their network. That cannot happen once this peer
-        #   has a job, because it then joins no other network;
+        """Announce the owner's decision if that is due, and collect the withdrawals of all."""
+        # Neighbours would take the notice for a forgery in two cases, so do not announce then:
+        # - this peer signs it, and later joins their network. So wait until it has a job, after
+        #   which it joins no other network;
         # - this peer's certificate is not valid now, which `signer.knows` checks.
         if not self._is_announced and self._board.posted is not None:
             overlay = self._first_job.overlay
@@ -165,6 +166,7 @@ class Withdrawals:
         to show."""
         notices = self._notices
         notices.publish(WITHDRAWAL, self._board.withdrawal, at_once=True)
+        # End the owner's consent to show the scores of runs to other members.
         if self._board.withdrawal and self._local.store.get(SHOWS_SCORES):
             self._local.remember({SHOWS_SCORES: ""})
         # A newer notice with an empty text replaces the one that showed something.
