@@ -5,7 +5,8 @@ much noise, and for how many more rounds, a run may train. Its `steps` are those
 `noise` is the noise multiplier, and `rate` is the sampling rate.
 
 A script that does not use `gossipd.private` takes *uncounted* steps: gossipd cannot check their
-privacy. Its schedule has the rate 0.
+privacy. Its schedule has the rate 0. Apart from all steps, the owner can *declare* an ε as spent,
+as after a restore from a backup.
 
 Rules kept here:
 - the steps of a round are written to disk before the learner takes them. After `kill -9` at any
@@ -69,7 +70,7 @@ class Ledger:
         self._learner = learner
         self._run = run
         self._job = job
-        self._owner = owner  # the owner's limit for ε over all jobs; 0 for no limit
+        self._owner = owner  # its `epsilon` is the owner's limit over all jobs; 0 for no limit
         self._schedule: NoiseScheduled | None = None  # None until the next round makes one
         self._rounds_left = 0  # how many more rounds the limits allow
         self._is_counted = True  # False while a private job's script takes uncounted steps
@@ -79,7 +80,8 @@ class Ledger:
         # The round whose steps were counted before that round began; 0 for none.
         self._counted_ahead = 0
         self.is_declared = False
-        """Whether a script has taken uncounted steps, so that the job's ε is only its claim."""
+        """Whether a script has taken uncounted steps, so that the job's ε is only its claim. This
+        is unrelated to the ε that the owner declares."""
         self.warning = NO_MESSAGE  # why the last round could not train; empty if it could
 
     @property
@@ -100,7 +102,7 @@ class Ledger:
         """Record that something not covered by ε enters the run's model. If the write fails, the
         store reports the error and the next round tries again."""
         self._unwritten.add(cause)
-        # This peer's statement no longer has an ε.
+        # Remove the ε from this peer's statement.
         self._local.contribution.on_noise_scheduled(None)
         await self._write_uncounted()
 
@@ -139,9 +141,9 @@ class Ledger:
             return False
         counted_round = self._counted_ahead
         self._counted_ahead = 0
-        if counted_round == number:
+        if counted_round == number:  # `count_ahead` has written its steps already
             return False
-        if has_ended or self._job.rests(number):
+        if has_ended or self._job.rests(number):  # the last `privacy.settle` rounds only mix
             return True
         reason = await self._spend(number)
         if reason and reason != self.warning:
@@ -203,7 +205,9 @@ class Ledger:
         )
 
     async def _make_schedule(self, number: int) -> NoiseScheduled:
-        """Ask the learner how many more rounds the budgets allow, and with how much noise."""
+        """Ask the learner how many more rounds the budgets allow, and with how much noise. Also
+        update the ε in this peer's statement.
+        """
         store = self._store
         owner = self._owner
         # Read the reserved steps before the spent steps. A round that happens in between is then
@@ -252,7 +256,7 @@ class Ledger:
             steps.append((schedule.noise, schedule.rate, schedule.steps * schedule.rounds))
         counted, _ = await self._learner.call(CountPrivacy(tuple(steps)), PrivacyCounted)
         epsilon = counted.epsilon + sum(declared_by_run.get(run, 0) for run in runs)
-        # Further decimals would reveal something about the number of records.
+        # Round up to two decimals. More would reveal something about the number of records.
         return math.ceil(100 * epsilon) / 100
 
     def _why_spent(self) -> Message:
