@@ -3,13 +3,13 @@
 A new process imports PyTorch, which takes longer than a small run. So a separate Trio task holds
 the process, and lends it to one run after the other.
 
-This also helps outside of experiments. The leader's first `attach` fits the template, and so
-submits a new run. The learner is then still starting, or waiting for its script in the command
-Configure.
+This also helps outside of experiments, because the leader's first `attach` submits a new run. The
+learner is then still starting, or still in the command Configure, which loads a job and waits for
+its script. Such a learner is *unused*, and is kept for the new run.
 
 Rules kept here:
 - a learner is kept only if no command was interrupted, so that it is ready for the next command.
-  The exception is the Configure of a script's job, which the next Configure replaces;
+  The exception is an unused learner's Configure, which can be abandoned (`_configure`);
 - a learner that runs a job's code is never kept: that code may have changed.
 """
 
@@ -61,7 +61,7 @@ class _HeldLearner:
     """
 
     def __init__(self, learner: Learner, nursery: trio.Nursery, *, trains_script: bool) -> None:
-        self.is_used = False
+        self.is_used = False  # true once it has completed the Configure of a script's job
         self.open_commands = 0
         self.release = trio.Event()
         self.has_ended = trio.Event()
@@ -83,8 +83,8 @@ class _HeldLearner:
     ) -> tuple[R, Buffer]:
         if self._trains_script and isinstance(command, Configure) and not self.is_used:
             return await self._configure(command, answer, between)
-        # The count is not lowered if the call is cancelled, or if the learner dies. LearnerFailed
-        # is an answer: the learner has reported an error, and is ready for the next command.
+        # If the call is cancelled or the learner dies, the count stays above 0, and so the learner
+        # is not kept. LearnerFailed is an answer: the learner is ready for the next command.
         self.open_commands += 1
         try:
             reply = await self._learner.call(command, answer, payload, between)
@@ -100,8 +100,8 @@ class _HeldLearner:
         """Send a Configure that a new run may cancel without killing the learner.
 
         A cancelled call kills the process, so the call runs in another task. If the caller was
-        cancelled, that task gives up at the learner's next `Working` reply. The learner is then
-        ready for the next Configure.
+        cancelled, that task gives up at the learner's next progress report (`Working`), by raising
+        an error that nobody reads. The learner is then ready for the next Configure.
         """
         is_awaited = True
 

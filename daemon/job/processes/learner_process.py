@@ -4,10 +4,12 @@ A command or reply can have a large payload, such as a model, which travels thro
 `Loans` tracks the segments that the two processes have passed to each other.
 
 Rules kept here:
-- one command at a time, with exactly one reply. During long work, the learner replies `Working`
-  between batches and waits for `GoOn`. In this break, other tasks can send commands;
+- the learner gets one command at a time, and sends exactly one reply to each. During long work, it
+  replies `Working` between batches, and waits for the command `GoOn`. In this *break*, other tasks
+  can send commands;
 - a learner that dies during a command raises LearnerDied; the caller never hangs;
-- leaving `open_learner` ends the process at any point, because checkpoints are atomic.
+- leaving `open_learner` ends the process, whatever it does. That is safe, because checkpoints are
+  written atomically.
 """
 
 from __future__ import annotations
@@ -80,8 +82,8 @@ class Learner(Protocol):
         payload: Sequence[Payload] = (),
         between: Between | None = None,
     ) -> tuple[R, Buffer]:
-        """Send a command and wait for its reply of type `answer`. `between` is called in every
-        break of long work; the work continues when it returns.
+        """Send a command, and return its reply of type `answer` with the reply's payload. `between`
+        is called in every break of long work; the work continues when it returns.
 
         Raises LearnerDied, or LearnerFailed with the learner's message.
         """
@@ -156,7 +158,7 @@ class LearnerProcess:
         """The I/O of `_ask`, for which the caller holds the lock."""
         parts = as_parts(payload)
         loans = self._loans
-        if loans.has_to_copy(parts):
+        if loans.has_to_copy(parts):  # copying into shared memory would block the event loop
             frame, descriptors = await trio.to_thread.run_sync(
                 pack, command, parts, loans, self.pid
             )
@@ -183,8 +185,8 @@ class LearnerProcess:
     async def _receive(self) -> tuple[Reply, Buffer]:
         """Read one reply and its payload.
 
-        No data follow a reply, so no read can go beyond it. A small reply needs only the first
-        read.
+        A frame has a prefix of fixed size, which gives the length of the body. The learner sends
+        nothing more until the next command, so no read can go beyond the frame.
         """
         await trio.lowlevel.wait_readable(self._socket)
         first_bytes, descriptors = channels.receive(self._socket, READ_BYTES, max_descriptors=1)
@@ -197,7 +199,7 @@ class LearnerProcess:
             reply, payload = unpack(prefix, body, descriptors, self._loans)
         finally:
             close_all(descriptors)
-        if isinstance(payload, tuple):
+        if isinstance(payload, tuple):  # several buffers, which only a command may have
             raise ValueError("a reply has one part")
         return reply, payload  # type: ignore[return-value]
 
@@ -232,6 +234,7 @@ async def open_learner(
     """
     with contextlib.ExitStack() as stack:
         try:
+            # `with_home` adds the folder for temporary files to `reach`.
             sock, process = await _start(log_file, stack.enter_context(with_home(reach)))
         except OSError as error:
             raise LearnerDied(f"it cannot be started: {error}") from error

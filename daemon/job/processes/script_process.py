@@ -100,18 +100,20 @@ class ScriptProcess:
             attempt_at_start = self._attempt
             code, attempt_at_last_turn = await self._run_once()
             had_turn = attempt_at_last_turn is not None
-            # A script of an earlier attempt counts as crashed only if it has also trained in the
-            # current attempt.
+            # Case 1: the script was started for an earlier attempt, so its end is expected. It has
+            # crashed only if it has failed after a turn in the current attempt.
             has_crashed = code != 0 and attempt_at_last_turn == self._attempt
             is_of_earlier_attempt = attempt_at_start != self._attempt
             if is_of_earlier_attempt and not has_crashed:
-                continue  # the script ran for an earlier job, or its owner ended it
+                continue
+            # Case 2: it has finished, or has a mistake. Only `retry` lets it start again.
             if code == 0 or not had_turn:
                 self._problem = self._why_ended(code)
                 self._local.report(
                     "script.ended", {"exit_code": code, "reason": str(self._problem)}
                 )
                 continue
+            # Case 3: it has crashed. The loop starts it again after a delay.
             wait_s = FIRST_RESTART_S if trio.current_time() - began > STABLE_S else wait_s
             reason = last_line(self._log) or f"exit code {code}"
             self._local.report("script.died", {"reason": reason, "restart_in_s": wait_s})
@@ -144,14 +146,17 @@ class ScriptProcess:
         )
 
     async def _run_once(self) -> tuple[int, int | None]:
-        """Run the script. Returns its exit code, and the attempt of its last turn or None."""
+        """Run the script. Returns its exit code, and the last attempt in which it has begun a turn
+        or None. The code is 0 if `end` has ended the script.
+        """
         code = 0
         attempt_at_last_turn: int | None = None
 
         async def watch() -> None:
             nonlocal attempt_at_last_turn
             while True:
-                if self._local.progress.state.has_joined:  # the network has accepted its model
+                # The network has accepted the script's model, so its turns have begun.
+                if self._local.progress.state.has_joined:
                     attempt_at_last_turn = self._attempt
                 await self._local.news()
 
