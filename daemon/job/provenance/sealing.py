@@ -77,7 +77,8 @@ class NotVerified(Exception):
 class Enclosed(msgspec.Struct, frozen=True):
     """The value of the metadata key `gossipd.record`.
 
-    `chain` is the exporter's. The last three fields are those of the `Provenance`.
+    `authority` is empty in a network without certificates. `chain` is the exporter's. The last
+    three fields are those of the `Provenance`.
     """
 
     format: int
@@ -109,7 +110,8 @@ class Verified:
 def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
     """Put a provenance into an exported file and sign it, atomically. Returns the file's size in
     bytes. Raises OSError, and ValueError for a file that is not safetensors."""
-    # `word` returns this peer's chain and a signature. Only the chain is needed here.
+    # `word(purpose, fields)` signs the fields, and returns this peer's chain and the signature.
+    # Only the chain is needed here.
     chain, _ = signer.word(EXPORT, ())
     enclosed = Enclosed(
         format=FORMAT,
@@ -120,7 +122,8 @@ def seal(path: Path, provenance: Provenance, signer: Signer) -> int:
         signed=provenance.signed,
     )
     temporary_path = path.with_name(f".{path.name[:200]}.sealed")
-    # The source closes first, since Windows cannot replace an open file.
+    # `whole_file` writes a temporary file, which replaces `path` at the end of the block. `source`
+    # is closed before that, because Windows cannot replace an open file.
     with (
         whole_file(path, sync="nothing", unfinished=temporary_path) as file,
         path.open("rb") as source,
@@ -153,6 +156,7 @@ def verify(path: Path) -> Verified:
             raise NotVerified(NO_PROVENANCE)
         seal_text = beginning[SEAL_AT:].decode("latin-1")
         digest = _file_sha256(file)
+        # The seal must be the file's hash, followed by the hex digits of a signature.
         if re.fullmatch(f"{digest}[0-9a-f]{{{2 * SIGNATURE_BYTES}}}", seal_text) is None:
             raise NotVerified(CHANGED)
         try:

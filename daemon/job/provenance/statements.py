@@ -178,8 +178,8 @@ def makers(statements: Iterable[Statement], model_sha256: str) -> frozenset[str]
     """Return the short ids of the members that contributed to the final model with this hash.
 
     Each final statement lists the contributors to its author's model (`members`). Use the lists of
-    those that ended with this model. If none did, the model is an average of their final models, so
-    use all lists. The result is empty until a member has ended.
+    the authors that ended with this model. If none did, the model is taken to be an average of all
+    final models, so use all lists. The result is empty until a member has ended.
     """
     ended = [statement for statement in statements if statement.is_final]
     with_same_model = [statement for statement in ended if statement.model_sha256 == model_sha256]
@@ -201,8 +201,8 @@ class Provenance:
     @property
     def sites(self) -> list[Contributor]:
         """The parts of the sites that took steps in this run itself, sorted by name."""
-        # A site has several statements if its member was replaced. `added` needs them in the order
-        # of time, and a member that has reached the run's end is the last.
+        # A site has several statements if its member was replaced. `added` combines them, and needs
+        # the oldest first. A member that has reached the run's end counts as the newest.
         oldest_first = sorted(
             self.signed, key=lambda signed: (signed.part.has_ended, signed.read().ended_at)
         )
@@ -211,10 +211,10 @@ class Provenance:
     @property
     def inherited(self) -> list[Contributor]:
         """The sites' parts in the runs that this run continues. If members report different parts
-        for a site, the most complete part counts.
+        for a site, the most complete part counts: one that has ended, with the most rounds.
         """
         parts = [part for signed in self.signed for part in signed.read().inherited]
-        # The most complete part of a site comes last, and so replaces the others in the dict.
+        # In the dict, a site's last part replaces the others.
         parts.sort(key=lambda part: (part.has_ended, part.rounds, part.peer))
         return _by_name({part.key: part for part in parts}.values())
 
@@ -306,6 +306,8 @@ def _epsilon(before: Contributor, part: Contributor) -> float | None:
     A member's ε already includes its own earlier runs, so two parts of the same member give their
     maximum. Parts of different members are added.
     """
+    # None means no guarantee, and makes the result None. But a `before` without rounds has revealed
+    # nothing, so it is ignored.
     if not before.rounds or part.epsilon is None:
         return part.epsilon
     if before.epsilon is None:
