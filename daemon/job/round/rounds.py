@@ -9,8 +9,10 @@
 3. The learner averages the messages on the command `Mix`, and replies with `Mixed`.
 4. `Averaged` holds the `Gathered` and the `Mixed`, whose metrics go into the `RoundResult`.
 
-The unmixed model is evaluated during step 2, so the neighbours do not wait for that. With
-`training.delay`, the first steps of the next round follow, and the mixing waits for them.
+*Side work* runs during step 2, so that the neighbours do not wait for it. It evaluates the unmixed
+model, and lets the *meters* take further measurements of it, such as of its privacy leak. With
+`training.delay`, it then *runs ahead*: it takes the first steps of the next round. The mixing waits
+for all side work.
 
 If the exchange is all or nothing, a round that does not count is discarded: its training is undone,
 and it has no result.
@@ -84,7 +86,7 @@ class Rounds:
         # The counters of sent and received bytes at the start of a discarded round. The next result
         # counts from there, so it includes that round's traffic.
         self._bytes_before_discarded: tuple[int, int] | None = None
-        local.progress.position.is_spent = False  # until this learner has done a round
+        local.progress.position.is_spent = False  # a new learner may add updates again
 
     async def run(
         self, number: int, *, is_run_over: Callable[[], bool] = lambda: False
@@ -104,11 +106,12 @@ class Rounds:
 
         # Train, unless the privacy budget does not allow it.
         have_peers_changed = await self._exchange.before_training(number)
-        number += self._exchange.planner.turn.span - 1
+        number += self._exchange.planner.turn.span - 1  # from here on, the turn's last round
         rests = await self._ledger.rests(number, has_ended=bool(self._work.ended))
         done, message = await self._train(number, rests=rests, restart=have_peers_changed)
 
         # Exchange and mix.
+        # `joint_partners` are the linked members with which a plan makes the next joint model.
         partners = self._counter.partners() or self._exchange.planner.joint_partners
         is_cut_off = not self._counter.counts(partners)
         trained = Trained(
@@ -121,7 +124,7 @@ class Rounds:
             scaling=done.scaling,
         )
         averaged = await self._average(trained, rests=rests)
-        del message, trained  # a large message needs no memory during the evaluation
+        del message, trained  # frees the message's memory before the evaluation
         for meter in self._meters:
             await meter.after_mixing(number)
         if self._exchange.is_all_or_nothing and not averaged.counts:
@@ -197,14 +200,15 @@ class Rounds:
             local.touch()
 
     async def _average(self, trained: Trained, *, rests: bool) -> Averaged:
-        """Run the exchange, and beside it the side work on the unmixed model."""
+        """Run the exchange and, in another task, the side work. Ends the round in the counter."""
         offered = (meter.side_work(trained.round, rests=rests) for meter in self._meters)
         side_work = [work for work in offered if work is not None]
         runs_ahead = self._job.runs_ahead(trained.round) and not (rests or trained.is_cut_off)
         # The exchange calls `mix` when the partners' messages are here. Mixing changes the model,
         # so `mix` first waits for this event.
         is_side_work_done = trio.Event()
-        have_messages_arrived = trio.Event()  # for `Work.run_ahead`
+        # If the owner pauses during the steps ahead, the neighbours are told only after this event.
+        have_messages_arrived = trio.Event()
         has_side_work = side_work or runs_ahead or self._evaluator.is_due
         # An error in the next round's steps. `mix` raises it.
         error_ahead: LearnerFailed | LearnerDied | None = None
@@ -268,9 +272,11 @@ class Rounds:
             unweighted=gathered.unweighted_deltas,
             copies=gathered.copies,
             counts=counts,
+            # Alone means that no model has arrived, although this peer trains with others.
             is_alone=not gathered.models
             and (gathered.sits_out or self._local.progress.position.had_partners),
             scaling=gathered.scaling,
+            # The learner measures what this sender's model does to this peer's; '' for none.
             judged=self._evaluator.whom_to_judge(gathered.received),
         )
         mixed, vectors = await self._work.call(command, Mixed, payload)
@@ -357,10 +363,11 @@ def update_trust(trust: Trust, robust: Robust, gathered: Gathered, mixed: Mixed)
 
     Returns how many messages the rule rejected; None if no rule rejects whole messages.
     """
-    for peer in mixed.rejected:  # these are the refused ones, and not those of the robust rule
+    for peer in mixed.rejected:  # only the senders of values that are not finite
         trust.refuse(peer, NOT_FINITE, f"in round {mixed.round}")
     if not robust.active:
         return None
+    # Warn if the partners are too few to outvote `liars` Byzantine ones.
     trust.check_tolerance(len(gathered.partners), robust.liars)
     if mixed.weights is None:
         return None

@@ -14,8 +14,8 @@ With its next step the peer takes part again, and catches up (`daemon.job.traini
 
 Rules kept here:
 - each kind of command has its own usual gap, so a slow step or a slow evaluation is no stall;
-- the long wait applies where skipping gains little: if fewer than `min_peers` peers would remain,
-  and from the last round on. It also applies whenever the job sets `training.stall_s`;
+- the long wait applies where skipping gains little: if fewer than `training.min_peers` peers would
+  remain, and from the last round on. It also applies whenever the job sets `training.stall_s`;
 - while all peers are stalled, no peer is skipped, because all scripts may pause for validation at
   the same time.
 """
@@ -115,6 +115,7 @@ class WatchedLearner:
             if between is not None:
                 call.interrupted_at = trio.current_time()
                 await between(working)
+                # Take the time in `between` out of the current gap.
                 call.progressed_at += trio.current_time() - call.interrupted_at
                 call.interrupted_at = None
 
@@ -127,8 +128,9 @@ class WatchedLearner:
             gaps_s.append(call.longest_gap_s)
 
     async def watch(self) -> None:
-        """Check the progress, and report this peer's state during long rounds and long fetches of
-        a model, until cancelled."""
+        """Check for a stall, until cancelled. Also send the neighbours this peer's state every
+        REPORT_S, so that it does not seem silent during a long round or download.
+        """
         local = self._local
         report_at = trio.current_time() + REPORT_S
         while True:
@@ -142,6 +144,7 @@ class WatchedLearner:
                     local.send_state()
 
     def _limit_s(self, gaps_s: Sequence[float]) -> float:
+        """Return the gap from which a command counts as stalled, given its recent longest gaps."""
         limit_s = max(MIN_STALL_S, GAP_FACTOR * median_high(gaps_s)) if gaps_s else FIRST_STALL_S
         # A stall must be noticed before `training.stall_s` skips it. But allow at least two check
         # intervals, because scripts report their steps only once a second.
@@ -185,15 +188,16 @@ class WatchedLearner:
         job = self._job
         progress = local.progress
         now = trio.current_time()
-        # While no other peer trains, the wait keeps starting anew. So the long wait counts from the
-        # moment when one trains again.
+        # While no other peer trains, `_all_stalled_at` keeps moving, so this peer is not skipped.
+        # When one trains again, the long wait begins at that moment.
         others = local.trainers.live_others() - local.members.left_out - local.members.stalled
         if not others:
             self._all_stalled_at = now
         if self._all_stalled_at is not None:
             return now - self._all_stalled_at >= end_patience_s(job, progress)
-        # If the other scripts have ended, `min_peers` is no reason for the long wait: their peers
-        # have waited for this one already (`daemon.job.training.ending`).
+        # Without this peer, too few would be ready (`count_ready` includes it). That does not
+        # matter if the other scripts have ended: their peers have waited for this one already
+        # (`daemon.job.training.ending`).
         is_needed_for_min_peers = (
             local.trainers.count_ready() <= job.peers_needed and not local.members.others_ended
         )

@@ -77,7 +77,7 @@ class Work:
         if done.samples not in (0, self._local.progress.data.samples):
             self._local.progress.data.samples = done.samples
             self._local.touch()
-        if done.outlier:
+        if done.outlier:  # describes an update that the guard has held back
             self._local.progress.health.outlier = done.outlier
             await self.warn("outlier", done.outlier)
         if done.ended != self._local.progress.ending.has_script_ended:
@@ -120,14 +120,16 @@ class Work:
         """Call a user-defined algorithm once more after the last round, and save the result at
         once, so that a restart does not repeat the call.
 
-        Returns whether the algorithm has such a final call. Raises LearnerFailed, LearnerDied.
+        `stage` sets the activity that the job's status shows. Returns whether the algorithm has
+        such a final call. Raises LearnerFailed, LearnerDied.
         """
         if not is_code_reference(self._job.algorithm.name):  # a built-in algorithm
             return False
 
         async def between(working: Working) -> None:
             await self._between_batches(working)
-            # The call is long, and no round may have come before it. So show that the job trains.
+            # A break shows that the call is long. If this learner has run no round, the status does
+            # not say "training" yet, so set that.
             stage.change(self.activity)
 
         done, _ = await self._learner.call(Finish(), Finished, between=between)
@@ -171,7 +173,8 @@ class Work:
         # Evaluate the model first, so that the status shows its metrics during the pause.
         if self._local.progress.health.stall is None:  # a stalled script would not answer
             await evaluate_last(self._local, self._learner, is_mixed=False)
-        # The status shows "paused" until this block ends.
+        # `wait_while_paused` makes the status show "paused". That lasts until this block ends, and
+        # so until the script has resumed.
         with self._local.doing(None) as scope:
             await self._local.wait_while_paused(scope)
             if self._job.trains_script:
