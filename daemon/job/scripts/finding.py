@@ -11,8 +11,8 @@ A script with neither a config nor a name for its run (`Request.is_plain`) attac
 is, unless that is a run of an experiment. With --fresh, a script asks to train again from new
 weights, although an equal run may exist.
 
-An experiment's number is that of a version. So it was begun after version n if its number is above
-n. While there is no job, the founder counts as the leader.
+An experiment has the number of the version that began it, so the code compares the two kinds of
+number to see which came later. While there is no job, the founder counts as the leader.
 
 Rules kept here:
 - a script stays in the experiment of its first run. If the leader begins another experiment, the
@@ -107,8 +107,10 @@ class Answer:
     action: Action
     reason: str = ""  # why the script has to wait, or is refused
     experiment: int = 0  # its number
-    # The id of the version to attach to; '' for whichever is current. With SUBMIT, it is the
-    # version to replace. With WAIT, it is the current one, if the wanted model may be fetched.
+    # The id of a version, whose meaning depends on the action:
+    # - ATTACH: the version to attach to; '' for whichever is current;
+    # - SUBMIT: the version to replace;
+    # - WAIT: the current version if the script may try to fetch the wanted run's model; else ''.
     version: str = ""
     is_finished: bool = False  # whether that version has ended here
     is_idle: bool = False  # at a peer that follows: whether no other script trains the experiment
@@ -143,8 +145,8 @@ class RunFinder:
         self._board = board
         self._experiments = experiments
         self._final_models = final_models  # knows which other members still train or merge
-        self._expected = expected
-        self._waits = waits
+        self._expected = expected  # tracks at which members a script is expected for a run
+        self._waits = waits  # puts into words why a script waits
         self._template = template
         self._has_script = has_script
         self._is_stopped = is_stopped
@@ -153,7 +155,8 @@ class RunFinder:
         self._ending_run = ""
         self._ending_since = 0.0
         self.replaced_run = ""
-        """The version that a script was told to replace, even by an equal job."""
+        """The version that the last answer told a script to replace, or ''. The script's submission
+        then starts a new run, even if its job equals the current one."""
 
     def leads(self, *, is_founder: bool) -> bool:
         """Whether this peer's script submits the runs."""
@@ -178,6 +181,7 @@ class RunFinder:
 
         `values` are the hyperparameters that the owner has set. The first experiment whose config
         has them all wins. The current one is tried first; earlier ones only if there are `values`.
+        `fresh_after` is as in `Request`.
         """
         posted = self._board.posted
         if posted is None:
@@ -274,13 +278,16 @@ class RunFinder:
         return Answer(Action.REFUSE, INTERRUPTED.format(finding))
 
     async def _find_plain(self, request: Request, *, leads: bool) -> Answer:
+        """Answer a script without a config or a name. It attaches to the current run, unless that
+        belongs to an experiment or the script asks for a fresh one. The leader then replaces it.
+        """
         posted = self._board.posted
         if posted is None or not posted.job.trains_script:
             # The script will find nothing to attach to, and reports why.
             return Answer(Action.ATTACH)
         current = posted.job.experiment
         is_experiment = bool(current.number)
-        if is_experiment and request.has_attached:
+        if is_experiment and request.has_attached:  # an experiment has replaced the script's run
             return Answer(Action.REFUSE, f"{self._leader} has begun {current} in its place")
         is_finished = self._experiments.is_finished(posted.run)
         # The script was started with --fresh, and no run has been submitted since then.
@@ -290,7 +297,8 @@ class RunFinder:
             if wants_newer_run:
                 job = replace(job, training=replace(job.training, start="fresh"))
             return await self._submit(job, continues_experiment=False)
-        # Only the leader can replace the run.
+        # A peer that follows waits for the leader's new run. With --fresh, it still joins a run
+        # that has not ended.
         if is_experiment:
             return Answer(Action.WAIT, IS_PLAIN.format(leader=self._leader, run=current))
         if wants_newer_run and is_finished:
@@ -315,8 +323,9 @@ class RunFinder:
         wanted = Experiment(number, request.config, request.name)
         if (answer := self._known_run(wanted) or self._refusal_to_skip(request)) is not None:
             return answer
-        # Step 3: submit the run, always with "continue". An interrupted run then continues its
-        # model. A new run finds no earlier model to continue (`checkpoint_folders`).
+        # Step 3: submit the run with start = "continue", so that an interrupted run keeps its
+        # model. A new run still starts from new weights, because a run of an experiment continues
+        # only its own earlier versions (`daemon.job.training.checkpoint_folders`).
         training = replace(template.training, start="continue")
         job = replace(template, training=training, experiment=wanted)
         is_current_experiment = posted is not None and posted.job.experiment.number == number
@@ -336,11 +345,12 @@ class RunFinder:
             return replace(answer, is_idle=self._is_idle(number))
         if (refusal := self._refusal_to_skip(request)) is not None:
             return refusal
+        # The leader is training another experiment.
         if current.number not in (0, number) and not self._is_past(current.number):
             return Answer(Action.REFUSE, REPLACED.format(leader=self._leader, run=current))
         wanted = run_in_words(request.name, request.config)
         reason = self._not_begun(wanted)
-        if not number or current.number != number:
+        if not number or current.number != number:  # the wanted experiment is not the current one
             return Answer(Action.WAIT, reason)
         # The experiment is the right one, but the leader trains another of its runs.
         if not self._is_past(number):

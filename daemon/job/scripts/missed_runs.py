@@ -4,11 +4,13 @@ A script goes through the runs of its experiment in order. So a script that join
 back after a crash, asks for runs that the others have already finished.
 
 Rules kept here:
-- only runs of the current experiment are given, to members that may get the current run's model;
+- only runs of the current experiment are given. The caller of `provide` has checked that the member
+  may get the current run's model;
 - a donor gives what any member could fetch from it at that run's end: the common final model or, in
   a job without a merge, the donor's own model;
-- the leader is asked first, because its script has gone on with that model. If any neighbour may be
-  Byzantine, no model is given;
+- the leader is asked first, because the peers' models may differ, and the leader's script has gone
+  on with the leader's;
+- in a job with a robust rule, no model is given or fetched, because its donor may be Byzantine;
 - a donor never gives a model that its user has imported from a file, or a model that is not final.
 """
 
@@ -74,7 +76,7 @@ class MissedRuns:
         self._board = board
         self._experiments = experiments
         self._checkpoint_path = path_of
-        self._experiment = 0  # the number of the last experiment
+        self._experiment = 0  # the number of the last experiment that `on_posted` has seen
 
     async def provide(self, want: Want) -> tuple[str, Blob]:
         """Serve a neighbour's request for an earlier run. Returns the id of the run's version, and
@@ -83,12 +85,13 @@ class MissedRuns:
         posted = self._board.posted
         if posted is None or why_not_shared(posted.job):
             raise FetchFailed("this peer gives no model of an earlier run")
+        # The stream's name is "earlier NAME".
         wanted = replace(posted.job.experiment, run=want.stream.partition(" ")[2])
         version = self._experiments.finished_version(wanted)
         if not version:
             raise FetchFailed("this run has not ended here")
         tally = read_tally(self._local.store, version)
-        if tally is not None and tally.is_replaced:
+        if tally is not None and tally.is_replaced:  # the owner has imported another model
             raise FetchFailed("this run's model was replaced here")
         folder = self._checkpoint_path(version)
         try:
@@ -179,7 +182,7 @@ class MissedRuns:
         self, peer: str, posted: PostedJob, name: str, max_bytes: int
     ) -> tuple[str, memoryview] | None:
         """Download a run's model from a neighbour. Returns the digest of its tensors' layout and
-        its weights; None if the neighbour gives no model.
+        its weights; None if the neighbour gives no model, or sends nothing for SILENT_DONOR_S.
         """
 
         def check(offer: Offer) -> None:

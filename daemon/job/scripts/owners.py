@@ -1,17 +1,18 @@
 """Enters into a run's outcome who has trained the run, who was missing, and why.
 
 The *owners of a run* are this peer and the members that have trained it. The previous run's owners
-and the members whose scripts were expected (`expected`) are owners too, unless they are revoked or
-blocked, have withdrawn, or were dropped from the member table.
+and the members that have announced a script (the topic SCRIPT) are *expected*. They are owners too,
+unless they are revoked or blocked, have withdrawn, or were dropped from the member table.
 
 Rules kept here:
 - an owner is *missing* if it took part in less than MIN_FRACTION of the most active owner's rounds.
   So a single lost exchange of models does not mark a run as incomplete;
-- rounds in which its group was split off from the others do not count (`mixed_rounds`);
-- an owner that has ended reports how many rounds it has trained, and how many of them *alone*,
-  where no partner used its update. If the job has the same partners in every round, the report is
-  *exact*, and the rounds alone do not count. Otherwise, and for an owner that is gone, this peer
-  estimates from the rounds in which it has seen the owner train;
+- rounds in which a network split has cut the owner's group off from the others do not count. To
+  find them, each owner posts with whom it has mixed in which rounds (the topic PARTNERS);
+- an owner that has ended sends a *report*: how many rounds it has trained, and how many of them
+  *alone*, where no partner used its update. If the job has the same partners in every round, the
+  report is *exact*, and the owner's rounds are the difference. Otherwise, and for an owner that is
+  gone, this peer estimates them from the rounds in which it has seen the owner train;
 - the owners are fixed at the run's end. What they tell later still completes their entries, until
   the next run begins. But a missing owner stays missing, because it may have trained another model
   meanwhile;
@@ -68,7 +69,7 @@ class _Absence:
     """Why a member has stopped training, and after which round."""
 
     reason: str
-    round: int
+    round: int  # 0 if it was not seen training before
 
 
 class RunOwners:
@@ -249,7 +250,7 @@ class RunOwners:
 
     def _update(self, peers: set[str]) -> None:
         """Update the stored entries of the owners. If there are no entries yet, create them for
-        `peers`.
+        `peers`, which may be empty.
         """
         local = self._local
         outcome = local.run_table.outcome_of(self._run)
@@ -297,9 +298,9 @@ class RunOwners:
         ]
         most_rounds = min(last_round, max(known_rounds))
         needed_rounds = MIN_FRACTION * most_rounds
-        # Step 3: this peer's own count includes the rounds that it has trained alone. If two others
-        # have enough rounds, they have gone on together, and do not count those. Subtract them here
-        # too, so that all peers judge the run alike.
+        # Step 3: this peer's own count still includes the rounds that it has trained alone. If two
+        # other owners have enough rounds, they have gone on without this peer, and subtract those
+        # rounds from its count. Do the same here, so that all peers judge the run alike.
         others = [owner for owner in unmarked if owner.peer != self._me]
         if sum(owner.rounds >= needed_rounds for owner in others) > 1:
             for owner in unmarked:
@@ -326,6 +327,7 @@ class RunOwners:
             {short(peer): mixed for peer, mixed in partners.items()}
         )
         for owner in unmarked:
+            # Case 1: the owner has too few rounds apart from those in a group that was split off.
             split_rounds = min(owner.rounds, split_off[short(owner.peer)])
             if split_rounds and owner.rounds - split_rounds < needed_rounds:
                 # Name the split if it has cost at least as many rounds as all other causes, or if
@@ -335,6 +337,7 @@ class RunOwners:
                     owner.missing = WAS_SPLIT_OFF.format(split_rounds)
                     owner.is_pending = False
                     continue
+            # Case 2: it has too few rounds for another reason.
             has_too_few_rounds = owner.rounds < needed_rounds
             # An owner that is still training or merging has not reported all its rounds yet, so it
             # is not judged now.
@@ -370,13 +373,15 @@ class RunOwners:
         absence = self._absences.get(peer)
         if absence is not None and not absence.round and self._seen_rounds[peer]:
             absence = None  # its script had only not begun yet
-        # The last absence began too late to explain half of the rounds that the owner lacks.
+        # The last absence began too late to explain half of the rounds that the owner lacks. So
+        # most of them were lost earlier.
         if absence is not None and last_round - absence.round < (last_round - owner.rounds) / 2:
             return CAME_LATE
         earlier_reason = absence.reason if absence else CAME_LATE
         if peer in self.training:  # it was back in the last round
             explains_most = self._absent_rounds[peer] >= (last_round - owner.rounds) / 2
             return f"for a while: {earlier_reason}" if absence and explains_most else CAME_LATE
+        # It has given a reason, has ended, or is still online. Prefer its current reason.
         if absence or peer in self._final_models.posted() or table.is_live(peer):
             return self._current_reasons().get(peer, earlier_reason)
         # It has gone offline without giving a reason.
