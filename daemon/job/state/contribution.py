@@ -1,7 +1,9 @@
 """Counts how much this peer has contributed to the current run's model: rounds, records and time.
 
 The count is a `Tally`. `daemon.job.posting.provenance_keeper` stores it, and turns it into this
-peer's statement. `daemon.job.provenance` explains gaps and inherited parts.
+peer's statement. If the run continues an earlier run's model, the sites' contributions to that
+model are its *inherited parts*. A *gap* is a reason why contributors may be missing: an earlier
+release has trained the model (OLDER), it was IMPORTED, or it has too MANY sites.
 
 Rules kept here:
 - a round counts once, even if it is repeated without partners or after a crash;
@@ -10,8 +12,7 @@ Rules kept here:
 - when another model replaces this peer's model, the steps and inherited parts that no other member
   has received are forgotten;
 - the numbers of training records come from the last round with steps, so data that change after the
-  run's end do not change the tally;
-- a run that an earlier release began at this peer has the gap OLDER.
+  run's end do not change the tally.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class Tally(msgspec.Struct, kw_only=True):
     unmixed_rounds: int = 0
     open_rounds: int = 0
     earlier_unmixed_rounds: int = 0  # the unmixed rounds of the runs that this run continues
-    mixed_rounds: MixedRounds = {}  # only in the runs of scripts
+    mixed_rounds: MixedRounds = {}  # by partner: the rounds mixed with it; only for scripts
     # The total duration of the rounds, and the Unix times at which training began and ended.
     seconds: float = 0.0
     began_at: float = 0.0
@@ -192,7 +193,8 @@ class Contribution:
         if earlier is not None:
             unmixed_rounds = earlier.unmixed_rounds + earlier.earlier_unmixed_rounds
             tally.earlier_unmixed_rounds = unmixed_rounds
-            tally.mixed_rounds = earlier.mixed_rounds  # a run that begins at round 1 drops them
+            # These are dropped later if this run counts its rounds from 1 again.
+            tally.mixed_rounds = earlier.mixed_rounds
         new_gaps = []
         if earlier is None:
             new_gaps.append(OLDER)
@@ -251,7 +253,9 @@ class Contribution:
             tally.began_at = min(tally.began_at, tally.ended_at - tally.seconds)
 
     def on_replaced(self) -> None:
-        """Note that other members' models have replaced this peer's model."""
+        """Note that other members' models have replaced this peer's model. This sets `is_taken`;
+        `is_replaced` is only about imports.
+        """
         if (tally := self.tally) is None:
             return
         # No other member has this peer's training, so it is lost. Start a new tally.
@@ -276,7 +280,9 @@ class Contribution:
             self.add_gaps(OLDER)
 
     def on_imported(self) -> None:
-        """Note that the owner has imported a model. That is a gap, unless the run has ended."""
+        """Note that the owner has imported a model. Before the run's end, that is a gap. After it,
+        the tally still describes the run's own model, and only gets `is_replaced`.
+        """
         if self.tally is not None:
             self.tally.is_replaced = self.tally.has_final_model
             self.add_gaps(IMPORTED)

@@ -91,7 +91,7 @@ class LocalPeer:
         self.overlay: Group = self.closed_group
         self.store = store
         self.events = events
-        self.trust = Trust(store, self.report)
+        self.trust = Trust(store, self.report)  # blocked members, and refused messages
         self.view = View(self.ignores, trio.current_time)
         self.progress = Progress()
         self.status = StatusKeeper(
@@ -99,8 +99,9 @@ class LocalPeer:
             reword=lambda reason: with_job(reason, self.added_name),
             on_change=self._on_status,
         )
-        self.doing = self.status.doing
+        self.doing = self.status.doing  # `with local.doing(activity):` shows it in the status
         self.gate = Gate(self.is_recipient)
+        # Counts the members that train this job.
         self.trainers = Trainers(
             self.overlay,
             view=self.view,
@@ -118,9 +119,9 @@ class LocalPeer:
         self.reserved_steps = reserved_steps
         # Callbacks that help to detect that this peer's disk was restored from a snapshot.
         self.timeline = timeline
-        # The neighbours that have greeted this peer since their link came up. Before its greeting,
-        # a neighbour returns this peer's own notices. These may show that this peer was restored
-        # from a snapshot, and has lost decisions of its owner. So metrics wait for the greeting.
+        # The neighbours that have greeted this peer since their link came up. Only these get its
+        # metrics. The reason: before its greeting, a neighbour returns this peer's own notices,
+        # which may show that a restore from a snapshot has lost decisions of the owner.
         self.greeted_by: set[str] = set()
         # The name of an added job, or ''. Commands that are suggested to the owner need it as
         # --job.
@@ -147,6 +148,7 @@ class LocalPeer:
         self.bytes_sent = 0
         self.bytes_received = 0
         self.influence: dict[str, Judged] = {}  # what each neighbour's model does to this peer's
+        # Sends the neighbours this peer's metrics, as far as the owner allows it.
         self.sharing = MetricSharing(
             self.progress, send_to_neighbours=self._send_to_neighbours, report=self.report
         )
@@ -228,11 +230,12 @@ class LocalPeer:
     def ends_with_merge(self, job: Job) -> bool:
         """Whether the run ends with the merge. The job's settings or the leader's order can ask for
         it."""
-        # An async job needs both the setting and the order. Older releases ignore the setting in
-        # that mode, and a leader with such a release gives no order.
+        # An async job needs both the setting and the order, because older releases ignore the
+        # setting in that mode. The order shows that the leader's release is new enough.
         if job.training.mode == "async":
             return job.merges and self.merges_for_all
-        # The leader's order matters only if the job's own setting does not ask for a merge.
+        # `job.merges` is what follows from the settings. The order adds a merge only if
+        # `training.merge` is not set, and the job allows one.
         is_ordered = self.merges_for_all and not job.training.merge
         return job.merges or (job.can_merge and is_ordered)
 
@@ -268,6 +271,7 @@ class LocalPeer:
         # A blocked neighbour is not told which job this peer has.
         if self.trust.blocks(peer) and isinstance(note, (JobState, JobOffer)):
             return False
+        # The gate checks who may get the note, and then whether the job allows its kind.
         if not self.gate.may_receive(peer, note):
             return False
         if not self.gate.passes_note(note, me=self.overlay.my_id):
@@ -279,15 +283,15 @@ class LocalPeer:
         # After the owner has declined the job or withdrawn from it, no metrics leave this peer.
         if me in self.progress.withdrawals and has_own_metrics(note, me):
             return False
-        return not isinstance(note, Shared) or peer in self.greeted_by
+        return not isinstance(note, Shared) or peer in self.greeted_by  # `Shared` has metrics
 
     def record_blob(self, peer: str, run: str, stream: str, blob: Blob) -> None:
         """Enter a blob that a member has fetched into the owner's log of sent messages."""
         # A stream's first word names the kind of blob.
         what = stream.partition(" ")[0]
         progress = self.progress
-        # A fetched model has the weights of that moment, so it may include steps of the round after
-        # `blob.version`. `until` is the last such round.
+        # `blob.version` is the blob's round. A model can be fetched in the middle of the next
+        # round, so `until` is the last round whose steps it may include.
         until = min(blob.version + 1, progress.position.rounds) if what == "model" else 0
         size = memoryview(blob.data).nbytes
         self.bytes_sent += size

@@ -31,7 +31,8 @@ from overlay.wire.codec import Codec, Packed, since
 MAX_NOTE_BYTES = 48 * 1024
 MAX_VERSION = 2**53 - 1
 MAX_NOTICE = 32_768
-# A prefix of `TrainState.facts`: the run began before peers compared that digest, so it may differ.
+# A prefix of `TrainState.facts` in a run that an earlier release began without comparing that
+# digest. Peers then mix their models even if their digests differ.
 LENIENT = "~"
 # Each …_SINCE is the first protocol version with that feature.
 MERGES_SINCE = 15
@@ -108,24 +109,26 @@ class TrainState(Packed, frozen=True, tag="train"):
     - `trained`: the number of rounds that trained the model, including earlier runs. In the state
       `starting`, it refers to the model that is being loaded.
     - `company`: the recent mean number of peers that train together with the sender, including
-      itself (`network_splits`); 0 if it is not sent.
+      itself; 0 if it is not sent. After a network split, it helps to decide which side follows.
     - `is_spent`: with an all-or-nothing exchange, true if the sender adds no more updates, because
       its script has ended or its privacy budget is used up.
 
     The model:
     - `layout`: the digest of the model's layout. `layout_text` describes the layout for display.
     - `frozen`: the digest of the frozen weights (`gossipd.script.model.frozen`), or ''.
-    - `freezing`: the run's version of `model.freezing`; 0 where that makes no difference.
+    - `freezing`: the version of the rule that decides which layers are frozen (`model.freezing`);
+      0 where that makes no difference.
 
     The inputs:
     - `samples`: the rounded number of training records; 0 if it is not disclosed.
     - `facts`: a digest of what must be equal at all peers and is not in the job, such as the
       meaning of the inputs; '' if there is nothing to compare.
-    - `meaning`: a script's facts, listed one by one (`learner.protocol.tensors`), or ''.
+    - `meaning`: a script's facts as a list, so that they can be compared one by one; or ''.
     - `preparation`: the version of the sender's preparation; 0 while it is not known.
     - `depends_on_preparation`: whether another version would give other inputs; None if it is not
       sent.
-    - `has_converted_colours`: whether preparations 2 and 3 give different pixels.
+    - `has_converted_colours`: whether the sender has pictures whose pixels differ between the
+      preparations 2 (AS_SEEN) and 3 (BY_RECORD).
 
     The start:
     - `fetched_bytes`: in the state `bootstrapping`, how much of the model the sender has
@@ -189,8 +192,9 @@ class TrainState(Packed, frozen=True, tag="train"):
         return agree(self.frozen, other.frozen)
 
     def prepares_like(self, other: TrainState) -> bool:
-        """Whether both peers preprocess their data alike: the versions are equal, or no difference
-        in the inputs is known."""
+        """Whether both peers preprocess their data alike: the versions of their preparations are
+        equal, or no difference in the inputs is known. WHOLE and BY_RECORD name such versions.
+        """
         known_versions = {self.preparation, other.preparation} - {0}
         # Version WHOLE changed what a pretrained encoder reads. A state does not say whether the
         # job has such an encoder, so from that version on, both versions must be equal.
@@ -219,9 +223,12 @@ class TrainState(Packed, frozen=True, tag="train"):
         return msgspec.structs.replace(self, preparation=preparation, freezing=AS_RELEASED)
 
     def for_version(self, version: int) -> TrainState:
-        """This state as it is sent to a peer with this protocol `version`. An older peer cannot
-        compare preparations. If its preparation differs, it gets a changed `layout`, so that it
-        refuses the trained model and shows the difference to its owner."""
+        """Return this state as it is sent to a peer with this protocol `version`.
+
+        An older peer must not mix a model that was trained with another preparation, but it cannot
+        compare preparations. So it gets a changed `layout`, which makes it refuse the model and
+        show the difference to its owner.
+        """
         # An older peer would refuse the unknown state STALLED.
         if self.state == STALLED and version < STALLS_SINCE:
             return msgspec.structs.replace(self, state="paused").for_version(version)
@@ -263,8 +270,9 @@ class Announce(Packed, frozen=True, tag="round"):
     - `lag`: how many of the last rounds added no training step to the message; 0 unless the sender
       is idle (`learner.job.lags`).
     - `form`: how the message is encoded, in a job with a plan (`exchange.planner`).
-    - `optimizer`, `damping`, `rate_share`, `distance`: how the sender scales its steps
-      (`learner.job.damping.Scaling`).
+    - `optimizer`, `damping`, `rate_share`, `distance`: how the sender scales its steps. Each step
+      is multiplied by `damping` × `rate_share`. `optimizer` is the optimizer's kind, and `distance`
+      counts the edges to the nearest peer that cannot scale alike (`learner.job.damping.Scaling`).
     """
 
     run: str
@@ -339,8 +347,8 @@ class Conditions(Packed, frozen=True, tag="conditions"):
     - `refused`: those of them that may not fetch the joint state now (`learner.job.agreement`).
     - `unlinked`: the members to which the sender needs a link, and has none.
     - `max_s`, `min_rate`: the sender's longest recent turn, and its lowest bytes per second in a
-      turn. Members wait for each other, so a member that claims to be much slower than this is not
-      believed (`learner.job.member_state`).
+      turn. Members wait for each other, so the sender's turn includes the time of the slowest one.
+      A member that claims to be much slower is not believed (`learner.job.member_state`).
     """
 
     run: str
@@ -381,7 +389,7 @@ class Have(Packed, frozen=True, tag="have"):
     """The sender has received the complete message of round `round` in a background exchange, for
     which no round waits (`exchange.edges`).
 
-    - `over`: the exchange has ended without a result instead.
+    - `over`: if true, the note means instead that the exchange has ended without a result.
     - `share`: each peer moves its model by a fraction of the difference of the two messages. This
       is the largest fraction that the sender accepts.
     """
@@ -477,7 +485,7 @@ class Notice(Packed, frozen=True, tag="notice"):
 
     @property
     def is_bound(self) -> bool:
-        """Whether it is signed for one job (`daemon.job.posting.notice_forms`)."""
+        """Whether a second signature names its job, so that it cannot be copied to another job."""
         return bool(self.job_signature)
 
     @property

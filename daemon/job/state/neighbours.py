@@ -3,7 +3,7 @@
 Each neighbour reports its `TrainState`, and announces each round. From these reports, `View` finds
 this peer's partners, its peers to follow, and its donors.
 
-No tasks; the clock is an argument. Rules kept here:
+This module does no I/O, and its clock is an argument. Rules kept here:
 - each peer chooses its partners once per round, and tells them. A message is mixed only if its
   sender chose the receiver, and did not continue without it. So on an undirected graph, two peers
   mix each other's messages or neither, unless a message is lost. That keeps the mixing matrix
@@ -63,7 +63,7 @@ class Neighbour:
     slow: bool = False  # it finds the connection to this peer too slow for a round
     # When these reports expire; infinity while the link is up.
     valid_until: float = math.inf
-    shared: Shared | None = None
+    shared: Shared | None = None  # its metrics, if its owner shares them
     merging: MergeStep | None = None  # its last step in the merge
     conditions: Conditions | None = None  # its last ones, in a job with a plan
     # Whether it may repeat its last announcement, because the link is new.
@@ -125,7 +125,7 @@ class View:
         report = self._reports.get(peer)
         if report is None or self.is_blocked(peer):
             return None
-        # The usual case, without a further call, because a round asks very often.
+        # `_is_valid` checks this too. Checking it here saves two calls on a hot path.
         is_linked = report.valid_until == math.inf
         return report if is_linked or self._is_valid(report) else None
 
@@ -198,8 +198,9 @@ class View:
         return self.round_of(peer) < planned.round < note.round
 
     def on_missing(self, peer: str, number: int) -> None:
-        """If a partner's message of round `number` is missing because that partner has not chosen
-        this peer, remember that."""
+        """Record that a partner's message of round `number` is missing. If that partner has not
+        chosen this peer, this sets its `unreturned_round`, which `peers_to_follow` uses.
+        """
         note = self.announced(peer, number)
         neighbour = self._valid_report(peer)
         if neighbour is not None and (note is None or note.pair == NOTHING):
@@ -375,9 +376,9 @@ class View:
         """Return the partners for the round after `own_state.round`.
 
         They are the `linked` peers that train the same run with a compatible model, and have
-        announced that round or are at most `lead` rounds away (see `tolerated_lead`; infinity in
-        async mode). `left_out` lists the neighbours that this peer did not choose in its last
-        round.
+        announced that round or are at most `lead` rounds ahead or behind (`tolerated_lead`;
+        infinity in async mode). `left_out` lists the neighbours that this peer did not choose in
+        its last round.
         """
         return tuple(
             peer
@@ -412,6 +413,7 @@ class View:
     def _takes_part(
         self, peer: str, own_state: TrainState, lead: float, *, was_left_out: bool
     ) -> bool:
+        """Whether a compatible neighbour of this run is a partner in this peer's next round."""
         neighbour = self._reports[peer]
         assert neighbour.state is not None
         if own_state.round + 1 in neighbour.announced:
@@ -420,9 +422,9 @@ class View:
             return False
         rounds_behind = own_state.round - neighbour.progress(own_state.run)
         last_announcement = neighbour.announced.get(max(neighbour.announced, default=0))
-        # Take back a neighbour that is one round too far behind, but still chooses this peer. It
-        # does not see that it is behind, and will not jump. A common partner could keep the two at
-        # this distance for the rest of the run.
+        # Choose a neighbour again if it is just one round too far behind, and still chooses this
+        # peer. Such a neighbour does not see that it is behind, so it will not jump ahead. If both
+        # wait for a common partner, their distance could otherwise stay for the rest of the run.
         if (
             was_left_out
             and rounds_behind == lead + 1
@@ -442,8 +444,10 @@ class View:
         return is_active and neighbour.merging is None and neighbour.progress(run) < number
 
     def peers_to_follow(self, own_state: TrainState, *, lead: float, rounds: int) -> dict[str, int]:
-        """Return the peers to follow, each with its round (see `network_splits`). `rounds` is the
-        job's total number of rounds.
+        """Return the peers to follow, each with its round. `rounds` is the job's total number.
+
+        These are the neighbours that are more than `lead` rounds ahead. One exception, after a
+        network split: a small group that is far ahead follows the large group (`leads`).
         """
         peers_to_follow = {}
         for peer, neighbour in sorted(self._neighbours.items()):
@@ -506,7 +510,7 @@ def tolerated_lead(period: int) -> int:
     """How many rounds a neighbour may be ahead before this peer counts as left behind.
 
     Partners wait for each other. If the graph changes from round to round, two neighbours may be
-    partners only once in a `period`, and so drift that many rounds apart. The lead must stay below
-    the number of announcements that are kept.
+    partners only once in a `period`, and so drift that many rounds apart. The lead stays below
+    KEPT_ANNOUNCEMENTS, so that a leading neighbour's announcement of this peer's round is not lost.
     """
     return min(period, KEPT_ANNOUNCEMENTS - 1)

@@ -1,7 +1,8 @@
 """The values that notices carry, each with a codec that converts it to and from text.
 
 The texts are released formats, so they must not change. A notice comes from another member, which
-may be Byzantine or run a later release, so every `decode` checks its text.
+may be Byzantine or run a later release, so a `decode` must cope with any text. Most reject a
+malformed one; some read it as a default.
 """
 
 from __future__ import annotations
@@ -54,7 +55,9 @@ def json_codec(kind: type[T]) -> Codec[T]:
     )
 
 
-ABSTAINS = 1  # the proposed last round of a peer that leaves the decision to the others
+# For early stopping, each peer proposes the run's last round. It sends ABSTAINS to leave the
+# decision to the others, and a malformed text counts as that too.
+ABSTAINS = 1
 LAST_ROUND: Codec[int] = Codec(str, lambda text: int(text) if text.isdecimal() else ABSTAINS)
 
 
@@ -85,7 +88,8 @@ def _decode_share(text: str) -> float:
 
 # A fraction from 0 to 1, with three decimals.
 SHARE: Codec[float] = Codec("{:.3f}".format, _decode_share)
-MAX_SCORES = 24
+
+MAX_SCORES = 24  # metrics in one `Scores`
 MAX_NAME_LENGTH = 60  # of a metric
 MetricName = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
 
@@ -186,5 +190,5 @@ def _decode_end(text: str) -> FinalHashes | str:
     return text if match is None else FinalHashes(match[1], match[2], int(match[3]))
 
 
-# A text that has no hashes, such as MERGING, stays as it is.
+# How far a member is with a run's end: its `FinalHashes`, or any other text, such as MERGING.
 HASHES_OR_WORD: Codec[FinalHashes | str] = Codec(_encode_end, _decode_end)

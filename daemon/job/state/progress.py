@@ -1,8 +1,8 @@
 """`Progress`: how far one job has got at this peer, and what is wrong with it.
 
 The control API, the exported metrics and the state messages to neighbours all read it. It consists
-of small dataclasses. Each field is written by only one module of `daemon.job`, which the docstring
-of its class names.
+of small dataclasses. Each field is written by only one module. The docstring of a class lists the
+writers of its fields; they are modules in the folders of `daemon.job`.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class Sums:
     """What a peer knows of the masked sums of a run (`daemon.job.sums`). Members are ids."""
 
     group: tuple[str, ...] = ()  # the members of the last complete sum, including this peer
-    # How many members of `group` counted towards the minimum of approved members.
+    # How many members of `group` counted towards the smallest group.
     counting: int = 0
     # The members for which this peer waits now, each with the reason.
     awaited: dict[str, str] = field(default_factory=dict)
@@ -97,7 +97,7 @@ class LoadedModel:
     layout: str = ""
     layout_text: str = ""
     size_bytes: int = 0  # 0 if it is not known yet
-    # A digest of the frozen weights, and the run's version of `model.freezing`.
+    # A digest of the frozen weights, and the version of the rule that has chosen the frozen layers.
     frozen: str = ""
     freezing: int = 0
 
@@ -113,12 +113,12 @@ class LoadedData:
     fingerprint: str = ""  # a hash of this peer's records; it is never sent
     since: int = 0  # the rounds up to this round number were evaluated on other data
     changed: str = ""  # how the data have changed during the run, '' if they have not
-    # The neighbours compare these with their own; see messages.TrainState.
-    inputs_digest: str = ""  # sent as `TrainState.facts`
-    meaning: str = ""
-    preparation: int = 0
-    depends_on_preparation: bool = False
-    has_converted_colours: bool = False
+    # The neighbours compare these with their own, in `messages.TrainState`.
+    inputs_digest: str = ""  # a digest of what the inputs mean; sent as `TrainState.facts`
+    meaning: str = ""  # a script's facts, as a list
+    preparation: int = 0  # its version; 0 if it is not known yet
+    depends_on_preparation: bool = False  # whether another version would give other inputs
+    has_converted_colours: bool = False  # whether versions 2 and 3 would give different pixels
 
 
 @dataclass(slots=True)
@@ -136,7 +136,9 @@ class Position:
     had_partners: bool = False  # whether this peer has trained this run with others
     # True after a stall, a pause or a lost script, until this peer has caught up.
     has_dropped_out: bool = False
-    is_spent: bool = False  # whether this peer adds no more updates; see messages.TrainState
+    # With an all-or-nothing exchange: true if this peer adds no more updates, because its script
+    # has ended or its privacy budget is used up.
+    is_spent: bool = False
 
     def drop_out(self) -> None:
         """Note that the others go on while this peer takes no steps."""
@@ -185,8 +187,8 @@ class Health:
     worse: Message = NO_MESSAGE  # how much the model has got worse
     # The sudden drops of metrics that show a collapse; None before a model is loaded.
     drops: tuple[MetricDrop, ...] | None = None
-    # The `own_` fields are judged by this site's own records. `Progress.warnings`, `standing` and
-    # `shortfall` also consider the study's evaluation on all sites.
+    # The `own_` fields rest only on this site's records. Read them through `Progress.warnings`,
+    # `standing` and `shortfall`, where the study's evaluation on all sites can overrule them.
     own_warnings: list[Message] = field(default_factory=list)
     own_standing: Standing = ""
     # The *shortfall*: why the model does not clearly beat the constant answer; empty if it does.
@@ -200,7 +202,8 @@ class Ending:
     """When the run ends. Written by `early_end`, `work` and `conclusion`."""
 
     # Early stopping. Both rounds are 0 while there is no such round.
-    ends_at: int = 0  # the last round that this peer proposes, or `notice_values.ABSTAINS`
+    # The last round that this peer proposes; `notice_values.ABSTAINS` leaves it to the others.
+    ends_at: int = 0
     last_round: int = 0  # the round in which all peers end early, once they have agreed
     patience_off: str = ""  # why `training.patience` does not count here, '' if it does
     has_script_ended: bool = False
@@ -223,7 +226,9 @@ class Progress:
     leader_name: str = ""  # '' if this peer is the leader
     status: Status = field(default_factory=lambda: Status(State.IDLE))  # see `daemon.job.life`
     round_at: float | None = None  # when this daemon's last round ended, in Unix time
-    ahead_in: str = ""  # the run whose study has beaten the constant answer on all sites' records
+    # The id of the run in which a study's evaluation on all sites' records has shown that the model
+    # beats the constant answer, or ''.
+    ahead_in: str = ""
     # By member, including this peer: a code that says whether it has declined or withdrawn.
     withdrawals: dict[str, str] = field(default_factory=dict)
 
@@ -279,8 +284,8 @@ class Progress:
         """Whether the study's evaluation on all sites overrules this site's own bad result.
 
         One site's held-out records must not advise against a model that the study finds good. But
-        the study's cross-validation evaluates other models than this model, so signs of harm to
-        this model are not overruled.
+        signs of harm to this model are not overruled. The study cannot see them, because its
+        cross-validation trains and evaluates models of its own.
         """
         health = self.health
         is_study_ahead = self.ahead_in == self.run

@@ -65,14 +65,15 @@ class RoundResult:
     steps_s: float | None = None  # a script's time in its steps, as it has measured that
     plan: ExchangePlan | None = None  # None for an ordinary exchange
     step_factor: float | None = None  # by which `scaffold` has shortened the steps
-    exchange_round: int | None = None  # for a round within a turn: the turn's last round
+    # Set only in the earlier rounds of a longer turn: the last round, which has the exchange.
+    exchange_round: int | None = None
 
     # Only for the monitors; these are not stored.
     early_s: float = 0.0  # how much earlier half of the partners finished their local training
     exchange_s: float = 0.0  # the duration of an exchange that the round did not wait for
     slow_peers: tuple[str, ...] = ()  # the ids of the partners that `slow` counts
     has_others: bool = False  # whether the network has other peers that train
-    sits_out: bool = False  # it lacks the holders' joint model, so it has exchanged nothing
+    sits_out: bool = False  # this peer lacks the holders' joint model, so it has exchanged nothing
     is_restored: bool = False  # read from the store after a restart
     evaluation: Evaluated | None = None  # the evaluation after the mixing
 
@@ -98,7 +99,7 @@ class RoundResult:
 
     @property
     def lost_wait_s(self) -> float:
-        """The part of `wait_s` in which no steps were taken."""
+        """The part of `wait_s` in which no steps were taken; with overlap, steps fill the rest."""
         wait_s = self.wait_s or 0.0
         return min(wait_s, max(0.0, (self.round_s or 0.0) - self.busy_s))
 
@@ -110,8 +111,8 @@ class RoundResult:
 
     def to_json(self) -> dict[str, Any]:
         """The metrics as they are stored and reported, without the number of the round."""
-        # Every round sets `neighbours`, and the merge copies it from the last round (`after`). So
-        # it is None only at a peer that has joined during the merge, and has no other metrics.
+        # A peer that has joined during the merge has no round, so it stores only the merge's
+        # metrics. Only then is `neighbours` None, which `after` otherwise copies from a round.
         is_merge_only = self.is_merge and self.neighbours is None
         keys = OF_MERGE if is_merge_only else STORED
         row = dict(zip(keys, attrgetter(*keys)(self), strict=True))
@@ -165,9 +166,10 @@ class RoundResult:
         def metrics_on(part: str) -> dict[str, float | None]:
             """Return the metrics on a part of the records: "all", "choosing" or "reporting"."""
             metrics: Mapping[str, float] = getattr(scores, part)
+            # The number of groups of records, followed by their number in each class.
             groups, *class_counts = scores.counts[part]
-            # A single class count means survival data: all metrics rest on the groups with an
-            # event.
+            # Only survival data have a single class: the groups with an event. All their metrics
+            # rest on these groups, so report that number.
             if len(class_counts) == 1:
                 groups = class_counts[0]
             return {name: metrics.get(name) for name in names} | {"groups": groups}

@@ -46,7 +46,7 @@ class Row(msgspec.Struct):
     """One run. Keep it small: all rows are written again when one is added."""
 
     versions: list[str]  # the ids of the job's versions that have trained it, the oldest first
-    identity: str  # see `identity_of`
+    identity: str  # a hash of the run's experiment, config and name (`identity_of`)
 
 
 class Owner(msgspec.Struct, kw_only=True):
@@ -70,10 +70,10 @@ class Outcome(msgspec.Struct, kw_only=True):
     """
 
     at: float  # Unix time
-    round: int
-    is_alone: bool
-    metrics: dict[str, float]
-    last: Figures  # the final model's evaluation; {} without one
+    round: int  # the last round
+    is_alone: bool  # whether this peer has ended without the others
+    metrics: dict[str, float]  # the newest value of each metric, which may be of an earlier round
+    last: Figures  # the final model's evaluation, with its metrics under "figures"; {} without one
     is_of_earlier_model: bool = False  # the script's evaluation has not seen the final model
     model_sha256: str = ""  # the hash of the model with which the run first ended
     # The final model. It differs from that first one if another model has replaced it since.
@@ -88,7 +88,9 @@ class Outcome(msgspec.Struct, kw_only=True):
     # For each metric that is older than the last round, the round in which it was measured.
     earlier_metrics: dict[str, int] = {}
     owners: list[Owner] = []
-    last_complete_round: int | None = None  # see `daemon.job.scripts.last_complete`
+    # If an owner has stopped early: the round of a model that was saved just then, and that may be
+    # better than the final one (`daemon.job.scripts.last_complete`).
+    last_complete_round: int | None = None
 
     @property
     def has_final_model(self) -> bool:
@@ -136,7 +138,7 @@ class RunTable:
         return self._store.get(key, default) if text is None else text
 
     def put(self, values: dict[str, str]) -> None:
-        """Write these values, and those that were refused before. This blocks for about 1 ms."""
+        """Write these values, and those whose write has failed. This blocks for about 1 ms."""
         self._unwritten = self._unwritten | values
         if self._unwritten:
             with contextlib.suppress(StoreFailed):  # the store reports it
@@ -144,7 +146,7 @@ class RunTable:
                 self._unwritten = {}
 
     def outcome_of(self, version: str) -> Outcome | None:
-        """Call the function `outcome_of` on this table."""
+        """Return how a version has ended; None unless it is the last version of an ended run."""
         return outcome_of(self, version)
 
     def final_outcome_of(self, version: str) -> Outcome | None:

@@ -35,6 +35,7 @@ class Sites:
     def __init__(
         self, overlay: Group, store: JobStore, remember: Callable[[dict[str, str]], None]
     ) -> None:
+        """`remember` writes values to the store, and reports a failure in place of raising it."""
         self._overlay = overlay
         self._store = store
         self._remember = remember
@@ -94,6 +95,7 @@ class Sites:
         """
         if site := self.of(entry.peer_id):
             return site
+        # Without certificates (an empty chain), any member may take a site's name.
         is_taken = entry.chain and entry.name.casefold() in self.listed
         return short(entry.peer_id) if is_taken else entry.name
 
@@ -105,15 +107,19 @@ class Sites:
         site = self.of(peer)
         name = site if (entry := table.get(peer)) is None else self.name_in(entry)
         if site:
-            # The site's name is ambiguous if another member stands for that site.
+            # The site's name is ambiguous if another member stands for that site. An empty list
+            # means that none does, because its member was revoked.
             return site if self._members_by_site.get(site) in ([peer], []) else short(peer)
         own_count = 1 if table.is_live(peer) else 0
         is_ambiguous = self._name_counts[name] > own_count
         return short(peer) if not name or is_ambiguous else name
 
     def names(self, *, others: Iterable[Member] = (), ids: Iterable[str] = ()) -> MemberNames:
-        """Return the index that resolves a name that a user types. It has the members, a site's
-        forgotten member, the `others` (such as relays and former members), and further `ids`."""
+        """Return the index that resolves a name that a user types.
+
+        It has the members in the table, the sites' members that the table has dropped, the `others`
+        (such as relays and former members), and further `ids`.
+        """
         self.follow()
         table = self._overlay.members
         known = [KnownMember(peer) for peer in ids]
@@ -163,7 +169,11 @@ class Sites:
         self._apply_claims(certified | remembered)
 
     def _apply_claims(self, claims: dict[str, str]) -> None:
-        """Apply the revocations to `claims`, the site of each member, and store the result."""
+        """Rebuild and store the members of all sites from `claims`, which has each member's site.
+
+        A member with a new key is replaced by its successor, and any other revoked one is dropped.
+        Their old ids go to `_former`.
+        """
         # Begin with the sites whose member was revoked, so that `is_excluded` stays true for them.
         by_site: dict[str, list[str]] = {
             site: [] for site, ids in self._members_by_site.items() if not ids
