@@ -2,7 +2,7 @@
 
 An undisturbed round of the members A, B and C:
 1. All three have sent the terms "I hear A, B and C". So each computes the same best group
-   (`choice`), and *proposes* it in its standing while it still trains.
+   (`best_group`), and *proposes* it in its standing while it still trains.
 2. A finishes training, and sends a standing with its new public key (`Ready`). So do B and C.
 3. A sees that B and C are ready, have the same joint model and propose the same group. So A masks
    its update (the effect `MaskForGroup`). B and C do the same by themselves, so A need not announce
@@ -18,7 +18,7 @@ Rules kept here:
 - a peer masks only for a group that its own approval admits, with keys that it got directly.
   Members that disagree lose a round, but reveal nothing, so they need no consensus;
 - this peer waits for members that train, fetch a later model or have a slow connection. It does not
-  wait for silent members (`daemon.job.sums.members`);
+  wait for *silent* members, which have sent no standing for SILENT_S;
 - an idle member takes part with zeros (`Ready.counts` is false), so that it keeps the joint model;
 - a sum has failed when a member whose slice is missing is no longer heard, or has given the sum up;
 - if members have different joint models, the model with more rounds wins. With equal rounds, the
@@ -94,15 +94,16 @@ class Agreement:
         self._rounds = rounds
         self._session = session
         self._approved = approved
-        self._update_repeats = False
+        self._update_repeats = False  # whether training again would give the same update
         self._takes_part = False  # whether the others are to wait for this peer
         self._makes_progress = True  # false while its learner or script is stuck
         self._members: dict[str, Member] = {}
-        # For each member that trains this run: the time until which this peer waits for it to get
-        # into a group. A time in the past stays here, so that each member is waited for only once.
+        # A member that trains this run, but was in no proposed group yet, is *starting*. This peer
+        # does not mask without it until the time given here. A time in the past stays here, so that
+        # each member is waited for only once.
         self._expected_until: dict[str, float] = {}
         self._sitting_out = SittingOut()
-        self.joint = Joint()
+        self.joint = Joint()  # identifies this peer's joint model; a later one compares greater
         # The group that this peer proposes; () if it finds no group.
         self.proposed: tuple[str, ...] = ()
         # The key and weight of the update that the learner has offered; None while it trains.
@@ -112,6 +113,7 @@ class Agreement:
         self._open_sum: _Sum | None = None
         self._failed_sum: _Sum | None = None  # kept until the blame for it is assigned
         self._summed = ""  # the sum digest of the last sum that this peer has completed
+        # This peer's own terms.
         self._terms = GroupTerms(run, session, hears=(), approved=(), sit_out=(), smallest=0)
         # The notes that were last sent to all members. (None, None) makes both be sent again.
         self._last_sent: tuple[GroupTerms | None, SumState | None] = None, None
@@ -175,15 +177,16 @@ class Agreement:
             return Waiting(dict.fromkeys(sorted(self._open_sum.missing), Awaited.SENDS))
         awaited = dict.fromkeys(self._starting(), Awaited.STARTS)
         terms_by_member, idle = self._candidates()
-        # Case 2: no group is possible. If members are idle, that may change with their next update,
-        # so training is not in vain.
+        # Case 2: no group is possible, so training is in vain. The exception is that members are
+        # idle, because their next updates may make a group possible.
         if not self.proposed:
             reason, missing = why_no_group(self._me, self._approved, terms_by_member, idle)
             return Waiting(awaited, reason, missing, is_in_vain=not idle)
         ids_digest = _digest(self.proposed)
         standings = self._standings(self.proposed)
         # Case 3: other members propose a different group, which may leave this peer out. Ignore a
-        # member that proposes all members that it hears: it has not noticed yet that one is lost.
+        # member whose group has all members that it hears. It leaves none out, and its group
+        # differs only because it has not noticed yet that a member is lost.
         in_other_groups = [
             peer
             for peer, standing in standings.items()
@@ -202,7 +205,7 @@ class Agreement:
                 awaited[peer] = Awaited.AGREES
             elif standing.ready is None:
                 awaited[peer] = Awaited.TRAINS
-            elif standing.joint < self.joint:
+            elif standing.joint < self.joint:  # another model of the same round, which loses
                 awaited[peer] = Awaited.CATCHES_UP
         return Waiting(awaited)
 
@@ -214,7 +217,7 @@ class Agreement:
         """
         match event:
             case events.Received(peer, note) if peer in self._members:
-                return self._members[peer].take_report(note, now)
+                return self._members[peer].take_report(note, now)  # true if it repeats the last one
             case events.Arrived():
                 self._apply(event)
                 return True
@@ -290,7 +293,9 @@ class Agreement:
         return self._resend_notes(peer)
 
     def _hold(self, joint: Joint) -> None:
-        """Adopt `joint` as this peer's joint model, and forget the update of the previous model."""
+        """Adopt `joint` as this peer's joint model, and forget the update of the previous model.
+        The blame for a failed sum becomes final now.
+        """
         self._count_failure()
         self.joint = joint
         self._offered = None
@@ -411,6 +416,7 @@ class Agreement:
         )
         sit_out = tuple(peer for peer in hears if peer in sitting_out)
         # If this peer's update would repeat, it accepts only the group of all its approved members.
+        # The terms have that size in their field `whole`.
         required_size = len(approved.members) if self._update_repeats else 0
         min_size = approved.smallest
         old = self._terms
@@ -515,7 +521,7 @@ class Agreement:
         return [mask]
 
     def _starting(self) -> list[str]:
-        """Return the members whose first proposed group this peer still waits for."""
+        """Return the starting members for which this peer still waits."""
         return [peer for peer, until in self._expected_until.items() if self._now < until]
 
     def _standings(self, peers: Iterable[str]) -> Mapping[str, SumState]:
@@ -555,9 +561,9 @@ class Agreement:
             has_masked=self._open_sum is not None,
             summed=self._summed,
         )
-        # Not announcing the mask saves one note to each member.
         sent_before = self._last_sent
         terms_before, standing_before = sent_before
+        # Send nothing if the others will mask by themselves. That saves one note to each member.
         if terms_before == self._terms and self._can_mask_silently(standing_before):
             return []
         self._last_sent = (self._terms, standing)
@@ -572,7 +578,7 @@ class Agreement:
         return [Send(note) for note in notes]
 
     def _can_mask_silently(self, last_sent: SumState | None) -> bool:
-        """Whether this peer has masked, and all members of its sum follow without being told."""
+        """Whether this peer has masked, and all members of its sum will mask without being told."""
         if self._open_sum is None or last_sent is None or not self._makes_progress:
             return False
         mask = self._open_sum.mask

@@ -6,14 +6,16 @@
    group) or `GiveUp` (discard it).
 3. `Summed`: the learner has added the sum to its model.
 
+The event `Holds` says that the learner has got a joint model in another way, as from a donor.
+
 Rules kept here:
 - a member's notes count only while its `TrainState` shows a compatible model (`TrainState.fits`).
   Until then, its last note of each kind is kept;
-- a blocked member gets no notes. Nor does any member while this peer is `starting`, because that
-  state makes the others forget them;
+- a blocked member gets no notes. While this peer is in the state `starting`, no member does: the
+  others take that state for a restart, and would forget the notes;
 - this peer takes part while it trains, waits or catches up, but not while it is paused or skipped
-  after a stall (`daemon.job.round.stalls`). Both take effect only after an open sum, whose failure
-  would cost all members their round.
+  after a stall (`daemon.job.round.stalls`). But it first completes an open sum, whose failure would
+  cost all members their round.
 """
 
 from __future__ import annotations
@@ -58,7 +60,8 @@ class Driver:
         )
         self.mask: MaskForGroup | None = None
         self.given_up: GiveUp | None = None
-        self.has_rounds = False  # whether this peer has a model, and will train it
+        # Set by the exchange: whether this peer has a model, and rounds left in which to train it.
+        self.has_rounds = False
         self._takes_part = False  # the value of the last `TakesPart` event
         self._is_summing = False  # true from masking until the sum is complete or given up
         self._terms: dict[str, GroupTerms] = {}  # each member's last terms
@@ -105,13 +108,14 @@ class Driver:
             self._is_summing = False
         for effect in agreement.handle(event, now):
             if isinstance(effect, Send):
+                # The note goes to all listeners, or to the member `to` if that is a listener.
                 for peer in self._listeners if effect.to is None else {effect.to} & self._listeners:
                     local.send(peer, effect.note)
                 continue
             if isinstance(effect, MaskForGroup):
                 self.mask = effect
                 self._is_summing = True
-            else:
+            else:  # GiveUp
                 self.given_up = effect
                 self._is_summing = False
             # Wake the task that runs the round: it waits for `mask` or `given_up`.
@@ -121,7 +125,7 @@ class Driver:
         # to fetch their model.
         had_donors = self._has_donors
         self._has_donors = bool(not self._is_summing and agreement.donors)
-        if self._has_donors and not had_donors:
+        if self._has_donors and not had_donors:  # wake the tasks, so that the model is fetched
             local.touch()
 
     def follow(self) -> None:
@@ -210,7 +214,9 @@ class Driver:
         ]
 
     def _follow_states(self, linked: Collection[str]) -> None:
-        """Pass on the notes of the members with compatible models, and leave out the others."""
+        """Pass on the kept notes of members whose models have become compatible, and leave out the
+        incompatible ones. Then tell the agreement which members train this run.
+        """
         own_state = self._local.train_state()
         expected = set()
         for peer in sorted(linked):

@@ -25,8 +25,8 @@ class Holds:
 class TakesPart:
     """Says whether the others are to wait for this peer.
 
-    `does` is false before its first round, during a pause, and after its last round. An offered
-    update is then given up.
+    `does` is false before this peer's first round, during a pause, and after its last round. An
+    offered update is then given up.
     """
 
     does: bool
@@ -41,7 +41,7 @@ class Approved:
 
 @dataclass(frozen=True, slots=True)
 class Offered:
-    """The learner has trained a new update of the model `joint`.
+    """The learner has trained a new update of the model `joint`, and *offers* it for a sum.
 
     `ready` has the update's weight, and a new key for masking it. `repeats` is true if training
     again would give the same update. The effect `MaskForGroup` or `GiveUp` follows, at once or
@@ -92,8 +92,8 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Expected:
-    """These members train this run, according to their states. The agreement waits a limited time
-    for each of them to join a group, but only once.
+    """These members train this run, according to their `TrainState`s. When a member is first named
+    here, this peer waits a limited time for it, so that a sum does not begin without it.
     """
 
     peers: frozenset[str]
@@ -199,7 +199,7 @@ class GiveUp:
     """Stop the transfers, discard the update and its key, and return to the joint model. Then fetch
     from `Agreement.donors` if there are any, and train on new batches.
 
-    `peers` are the members that caused it.
+    `peers` are the members that caused it. `was_masked` is true if the sum was open already.
     """
 
     cause: Cause
@@ -228,6 +228,7 @@ class Awaited(Enum):
 class Waiting:
     """For whom this peer waits.
 
+    - `awaited`: the reason for each member, by id.
     - `reason`: if this peer has no group, a text for the owner that says why; otherwise ''.
     - `missing`: the members whose names replace {} in `reason`.
     - `is_in_vain`: true if training would be wasted until this peer has a group.

@@ -1,9 +1,10 @@
 """Runs the secure sum of each round, in place of the exchange of plain gossip.
 
-After its steps, a peer offers a new key (`driver`). Once the `Agreement` has found the group, the
-learner masks the update and cuts it into shares. The members exchange the shares (reduce-scatter),
-and then the slices (all-gather; `transfers`). So an undisturbed round waits for three one-way trips
-through the network: key, share, slice.
+After its steps, a peer *offers* its update: it sends the others a new public key. The `Agreement`
+then decides, and its `Driver` holds the result: `mask` has the group, or `given_up` says why the
+update is discarded. With a group, the learner masks the update and cuts it into shares. The members
+exchange the shares (reduce-scatter), and then the slices (all-gather). So an undisturbed round
+waits for three one-way trips through the network: key, share, slice.
 
 Rules kept here:
 - the update stays in the learner. Only shares, slices and the joint model are served;
@@ -72,7 +73,7 @@ class SumExchange:
     allowed_messages: ClassVar[AllowedMessages] = AllowedMessages(
         (SHARE, SLICE, MODEL), (GroupTerms, SumState)
     )
-    lead = 0  # no lead is tolerated: a member that is a round ahead has another model
+    lead = 0  # how many rounds a partner may be ahead: none, because it would have another model
 
     def __init__(self, setup: Setup) -> None:
         self._setup = setup
@@ -89,9 +90,9 @@ class SumExchange:
         self._next_state_at = 0.0  # the earliest time at which this peer's state is sent again
         self.epoch = 0  # a digest of the last group
         if not setup.configured.trained:
-            # An earlier run whose updates repeated has bound later sums to its group
-            # (`_close_approval`). Sums of an untrained model reveal nothing about that run, so
-            # forget the group. If that fails, it stays binding, and the owner is asked.
+            # If an earlier run's updates repeated, `_close_approval` has stored its group as the
+            # only one allowed. Sums of an untrained model reveal nothing about that run, so clear
+            # the group. If the write fails, the limit stays, and the owner is asked.
             with suppress(StoreFailed):
                 setup.local.approvals.keep_group(())
         setup.nursery.start_soon(self._driver.run)
@@ -195,7 +196,7 @@ class SumExchange:
             if driver.given_up is None:
                 return await self._complete(trained, incoming, mix, began=began)
         except BaseException:
-            driver.has_rounds = False  # until the learner has a model again
+            driver.has_rounds = False  # take no part until the learner has a model again
             driver.withdraw()
             raise
         finally:
@@ -252,7 +253,7 @@ class SumExchange:
         if driver.mask is None and driver.given_up is None:
             driver.withdraw()
             if offered.is_held_back:
-                driver.follow()  # the others have to wait for its next update
+                driver.follow()  # take part again, so that the others wait for the next update
         if (mask := driver.mask) is None or driver.given_up:
             return ""
         # Step 2: check the group against the owner's approval, before anything is masked.
@@ -279,6 +280,7 @@ class SumExchange:
             return own
 
         async def wait(is_done: Callable[[], bool]) -> bool:
+            """Return False, which ends `all_reduce`, if `add` has failed or the sum is given up."""
             return not problem and await self._wait(is_done, incoming.awaited)
 
         # Step 4: exchange the shares, and then the slices. None means that the sum was given up.
@@ -290,8 +292,8 @@ class SumExchange:
         return opened.problem
 
     def _close_approval(self, mask: MaskForGroup, *, repeats: bool) -> str:
-        """Check a group against this peer's approval, and store the approval before the first mask.
-        Returns why this peer may not mask, or ''.
+        """Fix and store the approved members, and check the group against them. Returns why this
+        peer may not mask, or ''.
         """
         approvals = self._local.approvals
         counting = [peer for peer, ready in mask.members.items() if ready.counts]
@@ -317,7 +319,8 @@ class SumExchange:
         me = self._local.overlay.my_id
         mask = self._driver.mask
         assert mask is not None
-        # The learner has the sum already. `gathered` only describes the round for the metrics.
+        # The learner has the sum already, and `mix` adds it. `gathered` only describes the round
+        # for the metrics. `idle_s` is the part of the wait in which this peer had no group.
         total = sum(ready.weight for ready in mask.members.values())
         weights = {peer: ready.weight / total for peer, ready in mask.members.items()}
         own_weight = weights.pop(me)
@@ -358,8 +361,9 @@ class SumExchange:
         if has_trained or given_up.cause is not Cause.WITHDRAWN:
             self._reporter.on_discarded(trained.round, given_up, problem)
         averaged = await mix(Gathered(), counts=False)
+        # Back off, unless this is the first problem in a row. A pause or a later model ends that.
         if problem:
-            delay_s = self._delay_s  # 0 after the first problem in a row
+            delay_s = self._delay_s
             self._delay_s = max(FIRST_DELAY_S, 2 * self._delay_s)
             with self._reporter.waiting(), trio.move_on_after(min(delay_s, MAX_DELAY_S)):
                 while delay_s and not (self._local.pause or self.peers_to_follow()):
@@ -374,8 +378,8 @@ class SumExchange:
     async def _wait(
         self, is_done: Callable[[], bool], waiting: Callable[[], Waiting] | None = None
     ) -> bool:
-        """Wait until `is_done()` is true, and show the owner for whom this peer waits. Returns
-        False if the agreement has given the update up.
+        """Wait until `is_done()` is true, and show the owner for whom this peer waits. `waiting`
+        says that; by default, the agreement does. Returns False if the update was given up.
         """
         driver = self._driver
         shown_at = trio.current_time() + SHOWN_S

@@ -6,8 +6,8 @@ same with the second thirds, and C with the last. Then each fetches the two othe
 the whole sum. A share and a slice have the same size.
 
 The argument `mask` is the agreement's effect `MaskForGroup`. It has the group's members with their
-keys, sorted by id, and their digest. `daemon.averaging` uses this module too, so it knows nothing
-about models.
+keys, sorted by id, and the sum's digest. This module knows nothing about models, because
+`daemon.averaging` uses it too.
 
 Rules kept here:
 - a request identifies the sum by the requester's public key, because each key is in one sum at
@@ -83,8 +83,8 @@ class Served:
     def keep_slice(self) -> None:
         """Keep serving this peer's slice after the open sum is complete.
 
-        The shares are no longer needed: this peer has every member's slice, so every member has got
-        its share.
+        The shares are no longer needed. Every member has made its slice, so it has fetched its
+        share from this peer.
         """
         self._complete = {
             (peer, stream): blob
@@ -122,7 +122,7 @@ class Piece:
     """One member's share or slice on its way to this peer. Times are on Trio's clock."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    offer: Offer | None = None  # None until the data are complete
+    offer: Offer | None = None  # set only when the data are complete, so None means "not arrived"
     data: Payload = b""
     # How often the transfer has failed after some data had arrived.
     broken_attempts: int = 0
@@ -274,8 +274,11 @@ class Incoming:
                 self._wake()
 
     def _check(self, offer: Offer) -> None:
-        """Raise Unfit unless an offer has the size of a slice. If its group is not known here, the
-        size for any group will do."""
+        """Raise Unfit, a kind of FetchFailed, unless an offer has the size of a slice.
+
+        If the offer is for a group that is not known here, the size for any group will do.
+        `_report_blobs_of` checks it again once the group is known.
+        """
         mask = self._mask
         if mask is not None and offer.layout == mask.sum_digest:
             has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
@@ -332,7 +335,8 @@ async def all_reduce(
     if not await wait(lambda: not incoming.lacking(SHARE)):
         return None
     own_slice = await add(incoming.take(SHARE))
-    # Only check whether the sum was given up meanwhile. Its slice must then not be sent.
+    # This call does not wait. It only checks whether the sum was given up during `add`, because the
+    # slice must then not be sent.
     if not await wait(lambda: True):
         return None
     served.put_slice(mask, own_slice)
