@@ -1,6 +1,9 @@
 """Gives a current model to a peer that joins a run, or has fallen behind.
 
-The peer downloads its donors' models, starts from their average, and continues at their round.
+The peer downloads its donors' models, starts from their average, and continues at their round. Four
+methods do that. `start` finds the donors itself, when a learner starts, and retries. The others try
+once with given donors: `join` before this peer's first round, `start_from` to catch up during the
+run, and `take_final` after the last round. They differ only in the state that they show.
 
 Rules kept here:
 - a model's weight in the average is its number of training records × (1 + the rounds that trained
@@ -12,8 +15,8 @@ Rules kept here:
   values;
 - with gossip.fragments, models are fetched and replaced by fragments, so that no process holds
   several models. If this fails in the middle, the fragments that were replaced stay;
-- with an all-or-nothing exchange, the model comes from one donor, and belongs to exactly its own
-  round.
+- with an all-or-nothing exchange, the caller names only one donor. The peer continues at that
+  model's round, even if the donor has moved on, because all members of a round have the same model.
 """
 
 from __future__ import annotations
@@ -80,8 +83,8 @@ class Bootstrapper:
         counter: RoundCounter,
         has_plan: Callable[[], bool],
     ) -> None:
-        """`tensors` has the names and shapes of the model's tensors. For `goes_first`, see
-        `FirstWeights.goes_first`.
+        """`tensors` has the names and shapes of the model's tensors. `goes_first(peer)` says
+        whether a neighbour's model wins over this peer's, if both begin at the same time.
         """
         self.taken_from: Sequence[str] = ()
         """The donors of the last model that replaced this peer's."""
@@ -99,9 +102,9 @@ class Bootstrapper:
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._rounds = job.training.rounds
         self._fragments = model_fragments(job)
-        # With a script, the version does not matter: it prepares its data itself.
+        # The job names the preparation's version, or a script prepares the data itself.
         self._is_preparation_fixed = bool(job.data.preparation) or job.trains_script
-        self._is_lockstep = exchange_of(job).lockstep
+        self._is_lockstep = exchange_of(job).lockstep  # partners wait for each other in each round
         self._is_all_or_nothing = exchange_of(job).is_all_or_nothing
 
     async def wait_for_neighbours(self, own_state: TrainState) -> None:
@@ -135,6 +138,7 @@ class Bootstrapper:
             states = self._local.view.states().values()
             store = self._local.store
             if version := preparation.of_neighbours(own_state, states, max_byzantine=max_byzantine):
+                # This stores the version, and always raises LearnerFailed.
                 await store.in_thread(preparation.change, store, self._run, version)
         if own_state.round != 0:
             return
@@ -214,7 +218,6 @@ class Bootstrapper:
         """Return the peers to follow; empty if all of them may be Byzantine.
 
         `lead` is how many rounds a neighbour may be ahead before this peer counts as left behind.
-
         """
         peers = self._local.view.peers_to_follow(own_state, lead=lead, rounds=self._rounds)
         # After a network split, the peers to follow can be at an earlier round. Do not go back in
@@ -267,7 +270,8 @@ class Bootstrapper:
         """Replace this peer's model by the donors' average, fragment by fragment, and jump to their
         round. Returns that round, or None if too few models arrived."""
         self._local.progress.start.fetched_bytes = 0
-        # Holders all have the same model, so ask only one, and the next one after a failure.
+        # Holders all have the same model, so ask only one. After a failure, the next call asks
+        # another.
         if holders := self._holders_among(donors):
             donors = [holders[self._failed_downloads % len(holders)]]
         for fragment in self._fragments:
@@ -305,6 +309,7 @@ class Bootstrapper:
             return list(donors) if has_joint_model(self._job, count) else []
         # Donors that hold the same joint model announce equal forms.
         form_counts = Counter(form for form in forms.values() if isinstance(form, ChangesOfJoint))
+        # This is None if no donor holds a joint model. No form equals None, so the result is empty.
         most_common = max(form_counts, key=form_counts.__getitem__, default=None)
         return [peer for peer in donors if forms[peer] == most_common]
 
@@ -393,12 +398,11 @@ def all_states_known(overlay: Group, view: View, run: str) -> bool:
 def of_other_layout(
     view: View, own_state: TrainState, goes_first: Callable[[str], bool], max_byzantine: int = 0
 ) -> str | None:
-    """Return a neighbour whose layout differs from this peer's, if this peer is the odd one out;
-    otherwise None.
+    """Return a neighbour with an incompatible model if this peer has to change its own; else None.
 
-    That is the case if more than `max_byzantine` neighbours of this run have models, and none of
-    these models fits. Only neighbours with precedence over this peer count: those that go first,
-    have a trained model, or have begun while this peer has not.
+    It has to if more than `max_byzantine` neighbours have precedence over it, and none of their
+    models is compatible. A neighbour has precedence if it `goes_first`, has a trained model, or has
+    begun while this peer has not.
     """
     has_begun = own_state.life.gives_model
     states = {

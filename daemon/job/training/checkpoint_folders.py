@@ -4,7 +4,7 @@ All lists of `runs` are in the order of `saved_runs`: the most recently saved ru
 
 Rules kept here:
 - every run keeps its last checkpoint until the owner deletes it; only the current run keeps two.
-  `retention` decides whether a checkpoint keeps its optimizer state;
+  `daemon.job.training.retention` decides whether a checkpoint keeps its optimizer state;
 - a run of a script's experiment continues only an earlier version of that same run;
 - a run with secure aggregation may start from an earlier model only if that is a joint model,
   because a member's own model must stay secret.
@@ -154,8 +154,9 @@ def earlier_runs(
 ) -> tuple[tuple[str, str, bool], ...]:
     """Return the saved runs whose model the new `run` of `job` may continue.
 
-    Each entry has the form that `messages.Configure` needs: the folder, the layout, and whether the
-    new run also continues that run's round count. `gave_way` is the last run that gave way, or ''.
+    Each entry has the form that the learner's command `Configure` needs: the folder, the layout,
+    and whether the new run also continues that run's round count. `gave_way` is the last run that
+    gave way, or ''. The rules of `why_exposed` are not checked here.
     """
     candidates = [
         (str(saved.folder), saved.metadata.layout, _is_same_training(job, saved, gave_way))
@@ -181,14 +182,17 @@ def trained_before(job: Job, runs: Iterable[SavedRun], *, run: str, gave_way: st
         if saved.metadata is not None
         and (saved.run == run or _may_start_from(saved, job, run, gave_way))
     }
+    # The run resumes its own checkpoint, or else starts from the most recent run that it may use.
     if run in trained:
         return trained[run]
     return next(iter(trained.values()), 0)
 
 
 def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
-    """Whether the `finished` run will never be resumed, because its job, if submitted again with
-    more rounds, would start from the `latest` run instead.
+    """Whether the `finished` run will never be resumed, now that the `latest` run exists.
+
+    An owner resumes a run by submitting its job again with more rounds. That job starts from the
+    most recent model that it may use, which can be that of `latest`.
     """
     job = finished.job
     later = latest.job
@@ -213,8 +217,9 @@ def supersedes(latest: SavedRun, finished: SavedRun) -> bool:
 def _may_start_from(saved: SavedRun, job: Job, run: str, gave_way: str) -> bool:
     """Whether the `run` of `job` may start from the model of the `saved` run.
 
-    A job with `training.start = "fresh"` may not. The exception is a job that replaces a run that
-    gave way, because that run has already had the fresh start.
+    A job with `training.start = "fresh"` may not, with one exception. If a run gave way, the next
+    version is the same job with dpsgd (`is_fallback`), and still says "fresh". It continues that
+    run, which has had the fresh start already.
     """
     if saved.run == run:
         return False
@@ -249,8 +254,8 @@ def why_exposed(job: Job, earlier: Job | None, run: str) -> str:
         new_recipients := job.study.recipients_beyond(earlier.study.recipients)
     ):
         return CLOSED.format(run=run, further=new_recipients)
-    # Each member has its own model from the earlier run. An all-or-nothing exchange would give one
-    # of these models to all.
+    # Unless the earlier run was all or nothing, each member has its own model from it. If `job` is
+    # all or nothing, it would give one of these models to all.
     if earlier is None or not exchange_of(earlier).is_all_or_nothing:
         return OWN_MODEL.format(run=run) if exchange_of(job).is_all_or_nothing else ""
     # The earlier run was all or nothing, but layers that were personal would now be sent.

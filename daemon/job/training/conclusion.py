@@ -77,7 +77,7 @@ class Conclusion:
         self._has_plan = setup.has_plan
         self._exchange = exchange
         self._counter = counter
-        self._ending = ending
+        self._ending = ending  # knows whether the peers have agreed to end the run
         self._monitors = monitors
         self._best = best
         self._checkpoints = checkpoints
@@ -86,6 +86,7 @@ class Conclusion:
         # (`take`).
         self._one_model = one_model
         self._owners = owners
+        # If an owner has stopped early, this has saved the model of that moment.
         self._last_complete = last_complete
         self._round_lock = round_lock  # held while a round or the merge changes the model
         self._stage = stage
@@ -99,12 +100,14 @@ class Conclusion:
         job = self._job
         progress = self._local.progress
         evaluation = await evaluate_last(self._local, self._learner)
+        # For a script's run, this stores the final metrics, and later the model's hashes.
         final_figures = self._monitors.final_figures
         final_figures.finish(evaluation, is_alone=self._has_ended_alone)
         if is_new_model and evaluation is not None:
             await self._best.see_final_model(evaluation)
         self._monitors.on_finished(evaluation.scores if evaluation else None)
         await self._checkpoints.save()
+        # Shrink the checkpoints of earlier runs, but only once, and only if this run's is saved.
         if not (self._has_ended_before() or progress.checkpoint.error):
             await trim_earlier_runs(self._local, self._folder)
         final = await self._one_model.post()
@@ -116,6 +119,7 @@ class Conclusion:
 
     @property
     def _has_ended_alone(self) -> bool:
+        # `repeats` is above 0 if this peer was cut off, and so has repeated its last round.
         return self._monitors.is_alone or self._counter.repeats > 0
 
     def _has_ended_before(self) -> bool:
@@ -139,7 +143,7 @@ class Conclusion:
         if self._exchange.is_all_or_nothing or self._local.ends_with_merge(job):
             await self._one_model.until_confirmed()  # a short wait for the others' hashes
         await self._owners.enter()  # stores who has trained the run
-        self._last_complete.on_end()
+        self._last_complete.on_end()  # enters that saved model into the outcome, or deletes it
 
         end_text = reason or f"{progress.position.round} of {job.training.rounds} rounds are done"
         if differences := self._final_models.differences(job):
@@ -173,6 +177,7 @@ class Conclusion:
 
     async def follow_prevailing_model(self) -> None:
         """Replace this peer's final model whenever another model prevails, until cancelled."""
+        # There is nothing to follow without a merge, or if the models differ on purpose.
         if not (self._local.ends_with_merge(self._job) and self._one_model.is_expected):
             await trio.sleep_forever()
         while True:
@@ -180,6 +185,7 @@ class Conclusion:
             async with self._round_lock:
                 has_arrived = await self._one_model.take()
             if has_arrived:
+                # This peer has the others' model now, so it no longer counts as alone.
                 self._counter.repeats = 0
                 self._monitors.on_merged()
                 await self.conclude(TAKEN, is_new_model=True)
@@ -216,7 +222,8 @@ class Conclusion:
         """After a job that this peer finished alone, wait until it can go on with others."""
         local = self._local
         known_finished_alone = self._finished_alone()
-        # Two peers that have finished alone can train on together, so a new one ends the wait too.
+        # The wait ends with a partner, with a peer to follow, or when a further neighbour reports
+        # that it has finished alone, because two such peers can train on together.
         while not self._counter.partners() and self._finished_alone() <= known_finished_alone:
             if self._counter.peers_to_follow():
                 return

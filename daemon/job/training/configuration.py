@@ -1,5 +1,8 @@
 """Builds the command that loads a job into a learner, and takes the learner's reply.
 
+For each learner, the launcher calls `continuable` and `command`, sends that command, and passes the
+reply to `prepared` and then to `start`.
+
 Here, *private data* are the owner's own, non-public data, with or without differential privacy.
 """
 
@@ -127,9 +130,10 @@ class Configuration:
     ) -> Configure:
         """Build the command that makes a learner load a job.
 
-        `runs` are the saved runs that the job may continue. `on_delay` is called with a reason
-        while the job's attachments (its long column descriptions or code) have not arrived. Raises
-        LearnerFailed, PartImpossible.
+        `runs` are the saved runs that the job may continue, and `preparation` is the version of the
+        preparation. `on_delay` is called with a reason while the job's attachments (its long column
+        descriptions or code) have not arrived. Raises LearnerFailed, or PartImpossible if this peer
+        can get no part of the data set.
         """
         config = self._config
         if posted.job.trains_script:
@@ -138,6 +142,7 @@ class Configuration:
             job = await self._attachments.whole(posted.job, on_delay)
         except SchemaError as error:
             raise LearnerFailed("job", str(error)) from None
+        # Fill in two versions: of the preparation, and of the rule that chooses the frozen layers.
         self._local.progress.model.freezing = await freezing.choose(self._local, posted, runs)
         job = job.prepared_by(preparation).frozen_by(self._local.progress.model.freezing)
         if config.data.source:
@@ -174,8 +179,9 @@ class Configuration:
         )
 
     async def table_command(self, posted: PostedJob) -> ReadRows:
-        """Return the command that reads a job's table. It changes no state of the run. Raises
-        LearnerFailed."""
+        """Return the command that reads the owner's data table for a job. Unlike `command`, this
+        changes no state of the run. Raises LearnerFailed.
+        """
         try:
             job = await self._attachments.whole(posted.job, lambda reason: None)
         except SchemaError as error:
@@ -215,7 +221,8 @@ class Configuration:
             return False
         if posted.job.privacy.active and not saved_job.privacy.active:
             return False
-        # A script's data are unknown, so they count as private data.
+        # A script's data are unknown, so they count as private data, unless the new job is for a
+        # script too.
         was_trained_by_script = saved_job.trains_script and not posted.job.trains_script
         return is_trusted or not (
             was_trained_by_script
@@ -240,6 +247,7 @@ class Configuration:
         """This peer's part of the data set, None if the data set is not partitioned."""
         if job.partition.kind == "none":
             return None
+        # Take the part that the owner has set. Otherwise claim one, and remember it for a restart.
         owners_part = configured_part(self._config.own_part, job.partition)
         remembered = int(await self._store.in_thread(self._store.get, "part", "-1"))
         local = self._local
@@ -298,8 +306,10 @@ class Configuration:
         )
 
     async def prepared(self, configured: Configured, choice: Choice) -> Configured:
-        """Confirm the version of the preparation. Returns the learner's reply, with any notes for
-        the owner about that version added. Raises LearnerFailed.
+        """Confirm the version of the preparation, which `choice` had to guess before the model was
+        loaded. Returns the learner's reply, with any notes for the owner about that version added.
+
+        Raises LearnerFailed if the guess was wrong, or if the owner has to choose.
         """
         notes = await self._store.in_thread(choice.confirm, configured)
         progress = self._local.progress
@@ -353,7 +363,7 @@ class Configuration:
         store = self._store
         await self._local.rounds.write()
         rows = await store.in_thread(lambda: store.rounds(run, since=0, limit=REMEMBERED_ROUNDS))
-        # Only a round without an exchange of its own has the key "exchange_round".
+        # In a turn of several rounds, only the last has an exchange. The others have this key.
         return [RoundResult.from_json(row) for row in rows if "exchange_round" not in row]
 
     async def _inputs_digest(self, run: str, configured: Configured) -> str:
