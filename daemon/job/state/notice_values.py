@@ -1,7 +1,8 @@
 """The values that notices carry, each with a codec that converts it to and from text.
 
 The texts are released formats, so they must not change. A notice comes from another member, which
-may be Byzantine or run a later release, so every `decode` checks its text.
+may be Byzantine or run a later release, so a `decode` must cope with any text. Most reject a
+malformed one; some read it as a default.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ class Codec(Generic[T]):
 
 MALFORMED = (ValueError, msgspec.DecodeError, RecursionError)
 TEXT: Codec[str] = Codec(str, str)
-YES: Codec[bool] = Codec(lambda is_true: "yes" if is_true else "", bool)
+YES: Codec[bool] = Codec(encode=lambda is_true: "yes" if is_true else "", decode=bool)
 # Statistics of a table's numeric columns.
 SCALES: Codec[scales.Figures] = Codec(json.dumps, scales.read)
 # By site: when its ticket expires, or a value that says that the site has joined
@@ -54,7 +55,9 @@ def json_codec(kind: type[T]) -> Codec[T]:
     )
 
 
-ABSTAINS = 1  # the proposed last round of a peer that leaves the decision to the others
+# For early stopping, each peer proposes the run's last round. It sends ABSTAINS to leave the
+# decision to the others, and a malformed text counts as that too.
+ABSTAINS = 1
 LAST_ROUND: Codec[int] = Codec(str, lambda text: int(text) if text.isdecimal() else ABSTAINS)
 
 
@@ -85,7 +88,8 @@ def _decode_share(text: str) -> float:
 
 # A fraction from 0 to 1, with three decimals.
 SHARE: Codec[float] = Codec("{:.3f}".format, _decode_share)
-MAX_SCORES = 24
+
+MAX_SCORES = 24  # metrics in one `Scores`
 MAX_NAME_LENGTH = 60  # of a metric
 MetricName = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]
 
@@ -129,7 +133,9 @@ class ReadyFlags:
     def decode(text: str) -> ReadyFlags:
         """Read a text. Unknown words are flags of later releases."""
         words = text.split()
-        return ReadyFlags("ready" in words, "members" in words, "begun" in words)
+        return ReadyFlags(
+            is_ready="ready" in words, lacks_members="members" in words, has_begun="begun" in words
+        )
 
 
 READY_FLAGS = Codec(ReadyFlags.encode, ReadyFlags.decode)
@@ -154,7 +160,7 @@ class Program:
         match = re.fullmatch(r"([0-9][0-9A-Za-z.+!-]{0,31}) ([0-9]{1,16})", text)
         if match is None:
             raise ValueError("no release and incarnation")
-        return Program(match[1], int(match[2]))
+        return Program(release=match[1], incarnation=int(match[2]))
 
 
 RELEASE = Codec(Program.encode, Program.decode)
@@ -184,5 +190,5 @@ def _decode_end(text: str) -> FinalHashes | str:
     return text if match is None else FinalHashes(match[1], match[2], int(match[3]))
 
 
-# A text that has no hashes, such as MERGING, stays as it is.
+# How far a member is with a run's end: its `FinalHashes`, or any other text, such as MERGING.
 HASHES_OR_WORD: Codec[FinalHashes | str] = Codec(_encode_end, _decode_end)

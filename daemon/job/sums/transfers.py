@@ -6,8 +6,8 @@ same with the second thirds, and C with the last. Then each fetches the two othe
 the whole sum. A share and a slice have the same size.
 
 The argument `mask` is the agreement's effect `MaskForGroup`. It has the group's members with their
-keys, sorted by id, and their digest. `daemon.averaging` uses this module too, so it knows nothing
-about models.
+keys, sorted by id, and the sum's digest. This module knows nothing about models, because
+`daemon.averaging` uses it too.
 
 Rules kept here:
 - a request identifies the sum by the requester's public key, because each key is in one sum at
@@ -83,8 +83,8 @@ class Served:
     def keep_slice(self) -> None:
         """Keep serving this peer's slice after the open sum is complete.
 
-        The shares are no longer needed: this peer has every member's slice, so every member has got
-        its share.
+        The shares are no longer needed. Every member has made its slice, so it has fetched its
+        share from this peer.
         """
         self._complete = {
             (peer, stream): blob
@@ -110,8 +110,10 @@ class Served:
 
     def _put(self, mask: MaskForGroup, kind: str, peer: str, data: Buffer) -> None:
         stream = stream_of(kind, mask.members[peer].key)
-        # The blob's version is the round of the sum, and its layout is the sum's digest.
-        self._open[peer, stream] = Blob(mask.joint.round + 1, mask.sum_digest, 0, data)
+        round_of_sum = mask.joint.round + 1
+        self._open[peer, stream] = Blob(
+            version=round_of_sum, layout=mask.sum_digest, weight=0, data=data
+        )
         self._added.unpark_all()
 
 
@@ -120,7 +122,7 @@ class Piece:
     """One member's share or slice on its way to this peer. Times are on Trio's clock."""
 
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
-    offer: Offer | None = None  # None until the data are complete
+    offer: Offer | None = None  # set only when the data are complete, so None means "not arrived"
     data: Payload = b""
     # How often the transfer has failed after some data had arrived.
     broken_attempts: int = 0
@@ -260,7 +262,8 @@ class Incoming:
                     )
                 except FetchFailed as error:
                     log.debug("no %s from %s: %s", kind, short(peer), error)
-                    if self._is_hopeless(peer, piece, error) and not piece.scope.cancel_called:
+                    is_hopeless = self._count_failure(peer, piece, error)
+                    if is_hopeless and not piece.scope.cancel_called:
                         self._on_event(Failed((peer,)))
                         return
                     await trio.sleep(RETRY_S)
@@ -271,8 +274,11 @@ class Incoming:
                 self._wake()
 
     def _check(self, offer: Offer) -> None:
-        """Raise Unfit unless an offer has the size of a slice. If its group is not known here, the
-        size for any group will do."""
+        """Raise Unfit, a kind of FetchFailed, unless an offer has the size of a slice.
+
+        If the offer is for a group that is not known here, the size for any group will do.
+        `_report_blobs_of` checks it again once the group is known.
+        """
         mask = self._mask
         if mask is not None and offer.layout == mask.sum_digest:
             has_slice_size = offer.size_bytes == self._sizes[len(mask.members)]
@@ -281,7 +287,7 @@ class Incoming:
         if not has_slice_size:
             raise Unfit(SIZE, f"{offer.size_bytes} bytes offered are no slice of this sum")
 
-    def _is_hopeless(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
+    def _count_failure(self, peer: str, piece: Piece, error: FetchFailed) -> bool:
         """Count a failed request, and return whether it makes the sum fail. Before there is a
         group, no failure does.
         """
@@ -329,7 +335,8 @@ async def all_reduce(
     if not await wait(lambda: not incoming.lacking(SHARE)):
         return None
     own_slice = await add(incoming.take(SHARE))
-    # Only check whether the sum was given up meanwhile. Its slice must then not be sent.
+    # This call does not wait. It only checks whether the sum was given up during `add`, because the
+    # slice must then not be sent.
     if not await wait(lambda: True):
         return None
     served.put_slice(mask, own_slice)
