@@ -169,7 +169,8 @@ def _approve(target: Target, answer: ShownJob, more: dict[str, Any]) -> None:
     except ControlError as error:
         if error.exit_code != REFUSED:
             raise
-        print("the network has another job now")  # an event for the new job follows
+        # Go on watching: if another job has replaced this one, an event for it follows.
+        print(printable_lines(str(error)), flush=True)
 
 
 def _read_reply(text: str) -> str:

@@ -41,6 +41,13 @@ def test_a_gap_in_the_events_does_not_hide_a_job_that_waits(daemon, waiting):
     assert daemon.calls[-1][0] == "job.approve"
 
 
+def test_a_refused_approval_gives_the_daemons_reason(daemon, waiting, capsys):
+    reason = "the withdrawal cannot be ended: disk full"
+    daemon.errors["job.approve"] = {"code": -32000, "message": reason, "data": {"kind": "refused"}}
+    _watch_job(waiting, approves=True, asks=False)
+    assert reason in capsys.readouterr().out
+
+
 @pytest.fixture
 def typed(monkeypatch):
     """typed(text): what the owner types."""
