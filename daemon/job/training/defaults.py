@@ -3,9 +3,10 @@
 The choice is between scaffold and plain dpsgd; `learner.job.defaults` has the rule. If the job does
 not say how to send its models either, it gets a plan.
 
-A posted job always names its algorithm, so that a member with an older release can read the job if
-it uses dpsgd. The leader sends the rest separately, as a `Choice` in a notice on the topic
-DEFAULTS. It says, for example, which settings the file *left open* for gossipd to choose.
+The chosen algorithm is written into the posted job, which then looks like any other job. So an
+older release can read it, if it uses dpsgd. The leader sends all else about the choice separately,
+as a `Choice` in a notice on the topic DEFAULTS. It says, for example, which settings the file *left
+open* for gossipd to choose.
 
 Rules kept here:
 - a copy of the current job leaves the same settings open as the current job, except the settings
@@ -76,7 +77,8 @@ class Choice:
     - `length`: what the leader's file says about a run's length. None from release 0.5.0, which
       does not send it.
     - `mixes_with_all`: true if a small network mixes all with all (`learner.job.plans`).
-    - `scales_steps`: true if `scaffold` may scale the steps, as in all runs since 0.7.0.
+    - `scales_steps`: true if `scaffold` may shorten the optimizer's steps (`learner.job.damping`).
+      All releases since 0.7.0 set it.
     """
 
     keys: tuple[str, ...] = ()
@@ -91,7 +93,8 @@ class Choice:
 
 def _encode(choice: Choice) -> str:
     table = asdict(choice)
-    if not choice.scales_steps:  # the choice of an earlier release keeps its text
+    # A choice that was made before 0.7.0 lacks these two keys. Encode it as that release did.
+    if not choice.scales_steps:
         del table["scales_steps"], table["mixes_with_all"]
     return json.dumps({key: value for key, value in table.items() if value is not None})
 
@@ -174,6 +177,7 @@ class Defaults:
         `runs` are the saved runs, the newest first. `script` is given if the leader's script
         submits the job.
         """
+        # What the job's file leaves to gossipd: keys of [algorithm], the plan, and the topology.
         open_settings = open_keys(job)
         wants_plan = job.leaves_plan
         is_graph_open = leaves_graph(job)
@@ -182,7 +186,7 @@ class Defaults:
         last_choice = self.current()
         # `algorithm_keys` lists what a job's file has in [algorithm]. It is None without a file.
         is_copy_of_posted_job = job.trains_script and job.algorithm_keys is None
-        # A posted job names every setting, so only the last choice shows which ones were open.
+        # A copy names every setting, so take from the last choice what was open.
         if is_copy_of_posted_job and posted and last_choice:
             current_algorithm = posted.job.algorithm
             open_settings = tuple(
@@ -210,7 +214,8 @@ class Defaults:
             earlier=self._last_trained(runs),
             older_member=self._older_member(job, is_relevant=lambda peer: True),
         )
-        # Scripts for the Flower framework get no plan.
+        # Scripts for the Flower framework get no plan. They are recognized by `uncorrected`, the
+        # reason that a script gives if it cannot use scaffold.
         wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
         return job, Choice(
             open_settings,
@@ -239,7 +244,9 @@ class Defaults:
         return is_saved or self._has_begun(posted)
 
     def _last_trained(self, runs: Sequence[SavedRun]) -> Job | None:
-        """Return the job of the last script run that has trained."""
+        """Return the job of the last script run that has trained, so that a job that continues it
+        can keep its algorithm.
+        """
         posted = self._board.posted
         is_script = posted is not None and posted.job.trains_script
         # A job without a choice comes from an earlier release, and is assumed to have trained.
@@ -279,6 +286,8 @@ class Defaults:
                 if member := self._excluded_member(posted):
                     await self._give_way(posted, choice, member, save, post)
                 await trio.sleep(POLL_S)
+            # Another peer is the leader, and has announced that the run gives way. GAVE_WAY in the
+            # store lets the next run continue this one, although its algorithm differs.
             elif choice.gives_way:
                 self._local.remember({GAVE_WAY: posted.run})
                 await self._save_each_round(posted, choice, save)
@@ -301,7 +310,8 @@ class Defaults:
                 await save()
 
     def _excluded_member(self, posted: PostedJob) -> str:
-        """Return the name of a member for which the run has to give way now, or ''."""
+        """Return the name of a member that would train but is too old for scaffold. Returns '' if
+        there is none, or if the run must not give way now."""
         local = self._local
         if local.paused_for_all or local.stopped_for_all or self._board.unapproved:
             return ""

@@ -1,7 +1,8 @@
 """Decides whether a run has had its last round, and why. The `Loop` asks before each round.
 
 Rules kept here:
-- rounds that a peer has repeated alone count towards the job's rounds;
+- a round that a peer repeats without partners (`RoundCounter.repeats`) does not advance the round's
+  number, but it uses up one of the job's rounds;
 - a run of training scripts ends when all of them have ended. A member that is interrupted then (it
   is stalled, paused or away, or has lost its script) is awaited for a limited time;
 - a peer whose script has ended does not run ahead of the peers that still train. Its rounds take no
@@ -10,6 +11,9 @@ Rules kept here:
 - an all-or-nothing run also ends when too few members can still add an update. It would wait for
   ever otherwise: secure aggregation needs a minimum number of updates, and peers with an ended
   script or a spent privacy budget add no update.
+
+`exchange.lockstep` is true in a sync job. `final_models` knows which members have rounds left
+(`training()`), and which have done all of them (`done()`).
 """
 
 from __future__ import annotations
@@ -83,8 +87,8 @@ class Ending:
         not_ended = local.trainers.live_others() - local.members.ended - local.members.left_out
         linked = not_ended & local.overlay.links.keys()
         training = local.view.partners(own_state, linked, lead=math.inf)
-        # Do not wait here if a peer that still trains is at about this peer's round: the round
-        # itself waits for it.
+        # Do not wait here if a neighbour that still trains is at most `lead` rounds behind. It is
+        # then this peer's partner, so the round itself waits for it.
         min_partner_round = own_state.round - self._exchange.lead
         if any(local.view.round_of(peer) >= min_partner_round for peer in training):
             return set()
@@ -93,7 +97,8 @@ class Ending:
         have_done_rounds = not_ended & self._final_models.done()
         if is_merging or have_done_rounds or local.view.finished(own_state, linked):
             return set()
-        return linked | (not_ended & local.overlay.graph.wanted)  # a link may be down for a moment
+        # `wanted` adds the neighbours in the topology whose links are down for a moment.
+        return linked | (not_ended & local.overlay.graph.wanted)
 
     def awaited_by_merge(self) -> set[str]:
         """In an async job, return the members that must finish their rounds before the merge
@@ -103,7 +108,8 @@ class Ending:
             return set()
         awaited = self._final_models.training() | self._may_return()
         robust = self._job.robust
-        # Byzantine members could delay the merge for ever.
+        # Byzantine members could delay the merge for ever. So if all awaited members could be
+        # Byzantine, wait only for a limited time.
         if robust.active and len(awaited) <= robust.liars:
             now = trio.current_time()
             self._few_awaited_since = min(self._few_awaited_since, now)
@@ -112,7 +118,8 @@ class Ending:
         return awaited
 
     def _may_return(self) -> set[str]:
-        """Return the interrupted members that are still awaited."""
+        """Return the members that have rounds left, and were interrupted less than `end_patience_s`
+        ago."""
         local = self._local
         earliest = trio.current_time() - end_patience_s(self._job, local.progress)
         recent = {peer for peer, since in local.members.interrupted.items() if since > earliest}
@@ -146,10 +153,10 @@ class Ending:
 
     @property
     def is_early(self) -> bool:
-        """Whether the peers have agreed to stop early (`monitors.early_end`).
+        """Whether this peer stops now for early stopping (`daemon.job.monitors.early_end`).
 
-        They agree on that when no model has improved for long. In a sync job, all stop at an agreed
-        round. In an async job, peers are in different rounds, so each peer stops at once.
+        The peers agree to stop when no model has improved for long. In a sync job, all stop at an
+        agreed round. In an async job, peers are in different rounds, so each peer stops at once.
         """
         progress = self._local.progress
         last_round = progress.ending.last_round  # 0 while there is no agreement
@@ -169,14 +176,16 @@ class Ending:
         members trained all their rounds.
 
         Models are compared by the sum of the rounds that their members have trained
-        (`posting.final_models`).
+        (`daemon.job.posting.final_models`).
         """
         local = self._local
         job = self._job
         finished = {
             peer for peer, state in local.view.states().items() if state.life is State.FINISHED
         }
-        # No model prevails if none is finished, or in jobs whose peers do not adopt a final model.
+        # No model prevails if no neighbour has finished. Nor does one in jobs whose peers never
+        # adopt another final model: those that stop on convergence, are all or nothing, or end with
+        # different models by design.
         if not finished or job.training.on_converged == "stop" or self._exchange.is_all_or_nothing:
             return False
         if why_models_differ(job, is_merged=local.ends_with_merge(job)):
@@ -193,11 +202,12 @@ class Ending:
 
     @property
     def _lacks_updates(self) -> bool:
+        """Whether too few members of an all-or-nothing run can still add an update."""
         local = self._local
         if not self._exchange.is_all_or_nothing:
             return False
         if not local.trainers.have_too_few_updates(self._job.peers_needed):
             return False
-        # That count covers only the table of members. Right after a start, the table may lack
-        # members that have trained this run, so trust the count only if it has all awaited ones.
+        # Only the members in the table were counted. Right after a start, the table may still lack
+        # members that have trained this run. So end only if it has all members that may return.
         return all(local.overlay.members.get(peer) is not None for peer in self._may_return())

@@ -20,7 +20,7 @@ from gossipd.messages import NO_MESSAGE, Message, Remedy, Tone
 from overlay.transfer.data_link import Blob, FetchFailed
 from overlay.wire.messages import Want
 
-# Opens a learner that has read a job's table, and has no model.
+# Opens a learner that has read the owner's data table for a job, and has no model.
 OpenTable = Callable[[PostedJob], AbstractAsyncContextManager[Learner]]
 
 
@@ -60,8 +60,11 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class StudyApproval:
-    """How a study differs from earlier studies. The owner sees this before approving it. The fields
-    are keys in the reply of the API method job.show, where they are documented.
+    """How a study differs from the last one. The owner sees this before approving it.
+
+    - `amendments`: its changed settings, in words.
+    - `other_group`: the sites by which its totals differ from the last totals.
+    - `is_added`: true if it has totals, and its last version may have lacked this site.
     """
 
     amendments: tuple[str, ...] = ()
@@ -99,8 +102,8 @@ class Extension:
         return AllowedMessages()
 
     def on_set_back(self) -> None:
-        """Called when this peer finds that its data directory was restored from a snapshot. Forget
-        all that a backup would not contain.
+        """Called when this peer finds that its data directory was set back to a snapshot of the
+        disk. Discard the saved work on the totals, which may be outdated.
         """
 
     def last_group(self) -> str:
@@ -114,8 +117,9 @@ class Extension:
         return False
 
     async def provide(self, peer: str, want: Want) -> Blob:
-        """Return the blob that a neighbour requests, and log that it was sent. Raises
-        FetchFailed.
+        """Return the blob that a neighbour requests from one of the `streams`. Raises FetchFailed.
+
+        An implementation must log that the blob was sent.
         """
         raise FetchFailed("this job has no totals")
 
@@ -125,18 +129,19 @@ class Extension:
     async def check_records(self, learner: Learner) -> None:
         """Check that the owner's approval covers the records that a new learner has read.
 
-        Raises LearnerDied or LearnerFailed. The kind of the LearnerFailed is "anew" if the owner
-        has to be asked.
+        Raises LearnerDied or LearnerFailed. If the owner has to approve changed records, the
+        error's kind is "anew", which ends the learner without counting as a failure.
         """
 
     async def compute(self, learner: Learner) -> None:
-        """Wait until the work is due, and do it with this learner. Raises LearnerDied."""
+        """Wait until the totals are due, and compute them with this learner. Raises LearnerDied."""
 
     # For the status and the doctor.
 
     @property
     def has_fixed_group(self) -> bool:
-        """Whether the sites have exchanged the keys of their totals, so that none can drop out."""
+        """Whether the sites have exchanged the keys for masking their totals. From then on, the
+        totals need every one of these sites."""
         return False
 
     def stage(self) -> Stage:
@@ -179,11 +184,13 @@ class Extension:
 
     @property
     def may_find_change(self) -> bool:
-        """Whether the next learner may still find a change about which the owner is asked."""
+        """Whether the records are not checked yet, so that `check_records` may still find a
+        `data_change`."""
         return False
 
     async def wait_for_comparison(self) -> None:
-        """Wait a limited time if the records are being compared for an approval."""
+        """If this site's records are being compared with those that the owner last approved, wait a
+        limited time for the result."""
 
     def approve_change(self, digest: str | None) -> None:
         """Approve the `data_change` with this digest. If `digest` is None, approve whichever change

@@ -1,23 +1,21 @@
 """Shows the progress of computing features, and lets the first round wait for other members.
 
 In a job with a base, the learner first computes the base's features for all records, which may take
-hours (`learner.data.features`). A member that does so is *preparing*.
+hours (`learner.data.features`). A member that does so is *preparing*. This has no time limit: the
+owner sees the progress, and can pause or stop without a loss. The features of a job that this peer
+has are kept, however long it has been finished.
 
-Rules kept here:
-- computing the features has no time limit. The owner sees the progress, and can pause or stop
-  without a loss;
-- the first round waits for all members that say that they are preparing, or a short job would end
-  without their records. It does not wait for a member that is paused, stopped, blocked or has
-  failed;
-- Byzantine members may delay on purpose. So if b members may be Byzantine, and only b are still
-  preparing, the wait goes on for as long as it has lasted, or for STRAGGLER_S if that is longer;
-- the first round of scripts waits, up to `training.start_wait_s`, for members whose scripts are
-  expected (`daemon.job.scripts.expected`). A script that does not come is waited for only once in
-  an experiment;
-- the first round also waits for neighbours that are fetching the first weights, as long as these
-  arrive at MIN_RATE. A slower neighbour is named, and joins later. `training.min_peers` applies in
-  any case;
-- the features of a job that this peer has are kept, however long it has been finished.
+The first round (`FirstRound`) waits for:
+- all members that say that they are preparing, or a short job would end without their records. It
+  does not wait for a member that is paused, stopped, blocked or has failed. Byzantine members may
+  delay on purpose. So once all that are still preparing could be Byzantine, the wait goes on only
+  for as long again as it has lasted, or for STRAGGLER_S if that is longer;
+- neighbours that are fetching the first weights, as long as these arrive at MIN_RATE. The owner is
+  warned of a slower neighbour, which joins later;
+- members whose scripts are expected (`daemon.job.scripts.expected`), up to `training.start_wait_s`.
+  A script that does not come is waited for only once in an experiment.
+
+`training.min_peers` applies in any case.
 """
 
 from __future__ import annotations
@@ -41,8 +39,8 @@ from learner.job.settings import Job
 from learner.protocol.messages import Working
 
 STRAGGLER_S = 600.0
-# The wait for a neighbour that reports no bytes of the first weights. The donor has to copy them,
-# and a report comes every `waiting.REPORT_S`.
+# How long a neighbour is awaited before it has reported any bytes of the first weights. The donor
+# first has to copy them, and the neighbour reports only every few seconds.
 FIRST_WEIGHTS_S = 20.0
 TOO_SLOW = "the first weights reach {} at less than {:g} Mbit/s; it joins when it has them"
 # How often unused features are deleted. The first deletion waits as long, so that all jobs of a
@@ -53,9 +51,7 @@ MAX_NAMED = 3  # members in a sentence
 
 @contextlib.contextmanager
 def following(local: LocalPeer) -> Iterator[None]:
-    """Wrap the calls of `follow`. At the end of the block, the status no longer shows features
-    being computed.
-    """
+    """Clear the progress that `follow` has recorded, when the block ends."""
     try:
         yield
     finally:
@@ -64,20 +60,21 @@ def following(local: LocalPeer) -> Iterator[None]:
 
 def follow(local: LocalPeer, working: Working) -> Activity:
     """Record how far the learner is with the features, and return that as its activity."""
-    # In this report, `done` and `steps` count the finished records and all records.
+    # Here `done` is the number of finished records, and `steps` the number of all records.
     features = Features(working.done, working.steps, working.left_s)
     is_first_report = local.progress.start.features is None
     local.progress.start.features = features if working.done < working.steps else None
     if is_first_report:
-        local.touch()  # wake the supervisor: another job may be due to run by now
+        # Wake the supervisor. From now on, it may end this learner if another job needs the place.
+        local.touch()
     if local.progress.start.features is None:
         return STARTING
     return Activity(State.STARTING, f"computing features: {features}")
 
 
 async def tidy(config: Config, current: Callable[[], Job | None]) -> None:
-    """Keep the features of the `current` job, and delete those that no job has used for long. Runs
-    until cancelled."""
+    """Regularly mark the features of the `current` job as used, and delete those that no job has
+    used for long. Runs until cancelled."""
 
     def keep(job: Job | None) -> None:
         with contextlib.suppress(OSError):
@@ -104,7 +101,7 @@ class FirstRound:
         self._has_roster = bool(job.study.sites)
         self._max_byzantine = job.robust.liars if job.robust.active else 0
         self._began = trio.current_time()
-        # Infinite until all members that are still preparing could be Byzantine.
+        # When the wait for preparing members ends. It has no end until all could be Byzantine.
         self._preparing_until = math.inf
         self._trains_script = job.trains_script
         # By neighbour: since when it has been fetching the first weights.
@@ -115,8 +112,8 @@ class FirstRound:
         self.until = math.inf
 
     def sites(self) -> str:
-        """Say for which sites of a study the first round waits; '' if it waits for no site
-        (`daemon.job.posting.readiness`).
+        """Say for which sites of a study the first round waits; '' if the job is no study, or has
+        begun. `daemon.job.posting.readiness` sets `has_begun` when the sites are ready.
         """
         progress = self._local.progress
         if not self._has_roster or progress.start.has_begun:
@@ -134,12 +131,12 @@ class FirstRound:
         has_begun = local.progress.position.round > self._start_round
         if has_begun or not members.expected or self._have_others_begun():
             return ""
-        # A member's script may be ready while its last message to all still says that it does not
-        # train (`left_out`). Await it too: no round would wait for it, so it could miss a short
-        # run.
         awaited = set()
         for peer in members.expected:
             is_ready = local.trainers.reports_ready(peer) or peer in members.ready
+            # A ready member is still awaited while its last notice says that it does not train
+            # (`left_out`). The rounds would skip it until its next notice, so it could miss a short
+            # run.
             if is_ready and peer not in members.left_out:
                 local.waited_in_vain.pop(peer, None)
             # `waited_in_vain` has, by member, the experiment in which its script did not come.
@@ -197,7 +194,7 @@ class FirstRound:
         """Return a reason while members still compute their features, and no round has begun."""
         local = self._local
         now = trio.current_time()
-        local.progress.start.awaited = ()
+        local.progress.start.awaited = ()  # the names that the status shows
         if local.progress.position.round or not local.members.preparing:
             return ""
         if self._have_others_begun():

@@ -7,18 +7,18 @@ Rules kept here:
 - the donor is the leader, because its script may have a pretrained model. If the leader has no
   script, the donor is the live member with the lowest id;
 - the leader's script is awaited for LEADER_S, and as long as training could not begin anyway;
-- a neighbour that has already begun to train is preferred to both, even by the leader, because
-  that neighbour would not change its model;
+- if a neighbour has already begun to train, it is the donor, even for the leader. It would not
+  change its model any more;
 - releases before LEADER_SINCE always take the member with the lowest id as the donor. A peer does
   the same if the leader is its neighbour and runs such a release;
 - with possible Byzantine neighbours, no peer's weights are taken. The scripts then have to start
   from the same weights by themselves;
 - with an all-or-nothing exchange, a script's own weights are used only when enough scripts are
   there to train, and no neighbour has begun;
-- a peer that has the donor's weights already, from the same seed or pretrained model, fetches
-  nothing. Only a peer that offers first weights sends their hash, so the other peers' own weights
-  stay unknown. With differential privacy or secure aggregation, no hash is sent and all peers
-  fetch. Otherwise the donor would learn something about their weights;
+- a donor sends the hash of its weights. A peer whose own weights have that hash, from the same seed
+  or pretrained model, fetches nothing. It never sends the hash of weights that it discards;
+- with differential privacy or secure aggregation, no hash is sent and all peers fetch. A peer that
+  skipped the fetch would reveal that it has the donor's weights;
 - a script whose weights are replaced is told whose weights it got, and the status says so.
 """
 
@@ -51,6 +51,8 @@ SILENT_WAIT = ""  # in place of a reason: wait, but show no reason in the status
 # States of a leader whose script may still attach.
 EXPECTED = (State.IDLE, State.STARTING, State.NO_SCRIPT, State.FAILED)
 
+# Replaces this peer's model by that of the given donors. Returns the model's round, or None if the
+# model did not arrive.
 StartFrom = Callable[[Sequence[str]], Awaitable[int | None]]
 
 
@@ -90,19 +92,19 @@ class FirstWeights:
     async def choose(self, start_from: StartFrom, *, is_all_or_nothing: bool = False) -> None:
         """Take a neighbour's weights, or wait until it is clear that this peer's own weights are
         the first weights.
-
-        `start_from` downloads a donor's model.
         """
         local = self._local
         began = trio.current_time()
-        # A state has a layout only once a script is attached, so this tells the others of ours.
+        # Tell the neighbours that this peer's script is attached. They see that from the layout in
+        # the state, which is empty without a script.
         local.send_state()
         if self._job.robust.active and self._job.robust.liars:
             self._keep_own_weights(sha256="")  # any donor could be Byzantine
             return
         own_sha256 = await self._hash()
         while True:
-            # Step 1: if a neighbour has begun, take its weights; prefer the leader.
+            # Step 1: if a neighbour has begun, take its weights, even if they are still untrained.
+            # Prefer the leader. Only an all-or-nothing exchange tries further donors.
             begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
             donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
             for donor in donors if is_all_or_nothing else donors[:1]:
@@ -114,8 +116,8 @@ class FirstWeights:
                     local.progress.start.first_sha256 = await self._hash()
                     await self.on_replaced(f"those of {self._describe_donor(donor)}")
                     return
-            # Step 2: decide whether to wait for another peer's script. Both None (do not wait) and
-            # SILENT_WAIT are false, so a reason of an all-or-nothing exchange replaces either.
+            # Step 2: decide whether to wait for another peer's script. If there is no reason to
+            # show (None or SILENT_WAIT), an all-or-nothing exchange may have one of its own.
             wait_reason = self._why_wait(trio.current_time() - began)
             if is_all_or_nothing and not wait_reason:
                 wait_reason = self._why_not_joint_yet(donors) or wait_reason
@@ -157,7 +159,8 @@ class FirstWeights:
         await self.on_replaced(f"the model {when}, from {', '.join(names[:MAX_NAMED])}{more}")
 
     async def on_replaced(self, by: str) -> None:
-        """Tell the script and the status whose weights this peer starts from."""
+        """Tell the script and the status that the weights are replaced `by`, for example, "those of
+        Alice"."""
         if self._job.trains_script:
             self._show(by)
             with contextlib.suppress(LearnerFailed):  # the status shows the same text
@@ -208,8 +211,9 @@ class FirstWeights:
     def _why_not_joint_yet(self, begun: Sequence[str]) -> str:
         """Say why this script's weights must not become the joint model yet; '' if they may.
 
-        After a restore from a backup, these weights may have been trained on this peer's data,
-        while the other members are merely out of reach.
+        `begun` are the neighbours that have begun to train. Without them, enough scripts must be
+        here. Otherwise a peer that was restored from a backup, and cannot reach the others, could
+        publish weights that were trained on its data.
         """
         local = self._local
         if begun:
@@ -222,7 +226,11 @@ class FirstWeights:
     def _why_wait_for_leader(
         self, states: dict[str, TrainState], ready: set[str], waited_s: float
     ) -> str:
-        """Say why this peer waits for the leader's script; '' if it does not wait."""
+        """Say why this peer waits for the leader's script; '' if it does not wait.
+
+        `states` are those of the neighbours in this run. `ready` are the neighbours whose scripts
+        are attached with a fitting model.
+        """
         local = self._local
         overlay = self._local.overlay
         leader = self._leader
@@ -231,6 +239,7 @@ class FirstWeights:
             for member in overlay.members.members()
             if member.entry.learner and member.state not in (MemberState.LEFT, MemberState.REVOKED)
         }
+        # First the cases in which the leader cannot be the donor.
         if leader is None or leader not in learner_ids or local.trust.blocks(leader):
             return ""
         if leader in overlay.links and overlay.version_of(leader) < LEADER_SINCE:

@@ -1,6 +1,8 @@
 """Starts one learner, loads the job into it, and runs it to its end.
 
 `daemon.job.training.supervisor` decides when a learner may run, and what happens after a failure.
+`configuration` builds the commands that load the job. A job without a model needs a learner only
+for its totals.
 """
 
 from __future__ import annotations
@@ -87,7 +89,9 @@ class Launcher:
     async def run(self, posted: PostedJob, learners: LearnerKeeper) -> None:
         """Run one learner until cancelled; returns only if the run has to begin anew.
 
-        Raises LearnerDied, LearnerFailed or PartImpossible, also in an exception group."""
+        `learners` may keep a learner's process from one run of a script to the next. Raises
+        LearnerDied, LearnerFailed, or PartImpossible if the configured part of the data does not
+        fit the job. They may come in an exception group."""
         with self._local.doing(None) as stage:
             if posted.job.trains:
                 await self._run_with_model(posted, stage, learners)
@@ -107,6 +111,8 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
+        # Find the saved runs whose model this run may continue. `related_runs` limits the search in
+        # an experiment, which may have many runs. `gave_way` names the last run that gave way.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)
@@ -114,16 +120,18 @@ class Launcher:
         trained_rounds = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
         RoundCounter.expect_model(progress.position, trained=trained_rounds)
         preparation_choice = await self._store.in_thread(Choice, self._store, posted, continuable)
-        # Publish the state only now, when it includes `trained`: neighbours wait for a peer that
-        # loads a trained model.
+        # This sends the state to the neighbours, so it must follow `expect_model`. They then see
+        # that this peer is loading a trained model, and wait for it.
         stage.change(LAUNCHING)
         try:
+            # The files that a sandboxed learner may use; None without a sandbox.
             reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with (
                 learners.lend(posted.run, posted.job, reach) as learner,
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(_watch, learner)
+                # Forget the earlier learners' failures once this one has got further.
                 nursery.start_soon(self._failures.await_recovery)
                 progress.learner_pid = learner.pid
                 try:
@@ -132,7 +140,7 @@ class Launcher:
                     )
                     self.current = Run(local, learner, nursery, start, self._notices)
                     progress.is_ready = True
-                    show_checkpoint(progress.results, None)
+                    show_checkpoint(progress.results, None)  # clear the last learner's metrics
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Delete older checkpoints only now. If the newest checkpoint is damaged, the
                     # learner loads an older checkpoint.
@@ -142,10 +150,9 @@ class Launcher:
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
-                    # Withdraw the run before the nursery closes: after that, the learner can answer
-                    # no request.
                     if self.current is not None and progress.run == posted.run:
                         show_checkpoint(progress.results, self.current.checkpoints.metrics)
+                    # Do this before the nursery closes, because the run answers requests in it.
                     self.current = None
                     progress.is_ready = False
         finally:
@@ -162,7 +169,8 @@ class Launcher:
     ) -> Start:
         """Make the learner load the job, its data and a checkpoint.
 
-        `runs` are the saved runs whose model the job may continue.
+        `runs` are the saved runs whose model the job may continue. `preparation` guesses the
+        version of the preparation, which `configuration.prepared` confirms after the load.
         """
         configuration = self._configuration
         self.is_configured = False
@@ -186,8 +194,10 @@ class Launcher:
         )
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
-        """Compute the totals of a job that trains no model. If a script provides the totals, no
-        learner is started.
+        """Wait for the totals of a job that trains no model, and then stay `finished`.
+
+        A learner is started only for statistics of the owner's table, and not if a script provides
+        the totals.
         """
         local = self._local
         progress = local.progress
@@ -241,6 +251,7 @@ class Launcher:
         stage.change(activity)
 
     async def _await_script(self, stage: Scope, working: Working) -> None:
+        """Show that the learner waits for a script, and why. This itself does not wait."""
         stage.change(self._script.while_missing(working.no_script))
 
 
@@ -249,5 +260,5 @@ def _show_delay(stage: Scope, reason: str) -> None:
 
 
 async def _watch(learner: Learner) -> None:
-    """Detect that a learner has ended while no command is running."""
+    """Raise LearnerDied when the learner ends, even if no command is running."""
     raise await learner.died()

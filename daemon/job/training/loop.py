@@ -1,5 +1,9 @@
 """The main loop of a run.
 
+`Loop.train` gets a first model (`_begin`), repeats rounds until `Ending` says that the last one is
+done, and then merges and saves the final model (`_end`). Before each round, it waits until the
+round may begin, and catches up if this peer has fallen behind.
+
 Rules kept here:
 - a joining peer is `bootstrapping` until it has the average of its neighbours' models. Until then
   it sends no model, is not averaged with, and it does not count for `min_peers`;
@@ -86,7 +90,7 @@ class _Wait:
     reason: Message | str
     state: State = State.WAITING
     until: float = math.inf
-    peers: Collection[str] = ()  # the peers for whose training this wait is counted in the metrics
+    peers: Collection[str] = ()  # the peers that still train; the metrics blame the wait on them
 
 
 class Loop:
@@ -125,7 +129,7 @@ class Loop:
         self._optimizers = optimizers
         self._round_lock = round_lock
         self._stage = start.stage
-        # Waits until a training script connects, after the previous script was lost.
+        # A callback that shows in the status that the learner waits for a training script.
         self._await_script = start.await_script
         expects_partners = start.had_partners or job.experiment.number > 0
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
@@ -133,7 +137,8 @@ class Loop:
         # The result of the last round. The merge records it again with new metrics.
         self._last_result = history[-1] if history else RoundResult()
         self._best = BestModel(local, learner, start.folder, job.training.best_by)
-        self._owners = owners
+        self._owners = owners  # tracks whose scripts have trained this run
+        # Keeps the last model to which all scripts have contributed, if one stops training.
         self._last_complete = LastComplete(
             local, learner, job=job, folder=start.folder, have_trained=owners.trained()
         )
@@ -153,6 +158,7 @@ class Loop:
         self._ending = Ending(
             setup, exchange, counter=counter, monitors=self._monitors, final_models=final_models
         )
+        # Measurements that accompany the rounds. `LeakMeter` runs a membership inference attack.
         meters = [
             LeakMeter(local, learner, run=setup.run, job=job, configured=setup.configured),
             SpectralGap(setup, exchange),
@@ -169,7 +175,8 @@ class Loop:
             meters=meters,
             lies=start.lies,
         )
-        # The parts that get this peer a model.
+        # The parts that get this peer a model. `_catch_up` decides when to take the neighbours'
+        # model, and `_bootstrapper` downloads it.
         leader = start.posted.brief()["author"]
         first_weights = FirstWeights(local, learner, run=setup.run, job=job, leader=leader)
         self._first_weights = first_weights
@@ -190,7 +197,9 @@ class Loop:
             if exchange.is_all_or_nothing
             else CatchUp(setup, exchange, counter, self._bootstrapper, first_weights)
         )
-        # The parts for the end of the run.
+        # The parts for the end of the run. `_final_models` has the members' notices about their
+        # final models. `_one_model` announces this peer's, and adopts one that prevails.
+        # `_conclusion` evaluates, saves and reports it.
         self._final_models = final_models
         self._one_model = OneModel(setup, exchange, final_models, self._bootstrapper.take_final)
         self._conclusion = Conclusion(
@@ -227,16 +236,17 @@ class Loop:
         while not self._ending.is_due():
             await self._wait_until_ready()
             await self._check_layout()
-            # After a network split, the peers to follow can be in an earlier round than this peer;
-            # then the run restarts. If `follow` gets no model, this peer trains on with its own.
             if peers_to_follow := self._catch_up.peers_to_follow():
+                # After a network split, they can be in an earlier round. Then the run restarts.
                 if self._catch_up.goes_back(peers_to_follow):
                     await self._checkpoints.save()
                     return
+                # `follow` returns False if no model arrives. This peer then trains on with its own.
                 if await self._catch_up.follow(peers_to_follow):
                     continue
             if self._has_no_next_round:
                 continue
+            # This peer took no steps for a while, as in a pause. Tell the others that it is back.
             if progress.position.has_dropped_out:
                 progress.position.rejoin()
                 self._local.send_state()
@@ -244,8 +254,8 @@ class Loop:
         progress.position.rejoin()
         self._ledger.release()
         await self._end(end_reason)
-        # Stay available afterwards. Other peers may still have a later model, or may return so that
-        # a peer that has finished alone can go on.
+        # Even after the end, other peers may bring a later joint model, return so that a peer that
+        # has finished alone can train on, or have a final model that prevails.
         if self._exchange.is_all_or_nothing:
             await self._follow_after_end(end_reason)
         elif self._conclusion.may_resume:
@@ -256,7 +266,7 @@ class Loop:
     async def on_imported(self) -> None:
         """The owner has replaced the model. If it was final, the others have to know."""
         self._first_weights.withdraw_hash()
-        if self._final_models.compare() is not None:
+        if self._final_models.compare() is not None:  # this peer has announced a final model
             await self._one_model.post()
 
     async def _begin(self) -> None:
@@ -271,13 +281,17 @@ class Loop:
             await self._checkpoints.save()
 
     async def _await_script_if_behind(self, own_state: TrainState) -> None:
-        """After a restart, wait for the script before catching up with peers that train on. Their
-        model would be outdated when it attaches, and they would count on this peer too early."""
+        """If this peer has restarted and others train on, wait for its script before catching up.
+
+        A model that is fetched now would be outdated when the script attaches. And the others would
+        wait for this peer in their rounds before it can train.
+        """
         local = self._local
         if not self._job.trains_script or not own_state.round:
             return
         states = map(local.view.state, self._bootstrapper.peers_to_follow(own_state, lead=1))
         if any(state is not None and state.life.is_active for state in states):
+            # The empty word tells the script nothing, and only asks for its state.
             script, _ = await self._learner.call(TellScript(""), ScriptTold)
             if not script.is_attached and not script.has_ended:
                 await self._work.await_script(self._await_script)
@@ -294,7 +308,6 @@ class Loop:
         has_advanced = progress.position.round > round_before
         completed_round = progress.position.round if has_advanced else None
         await self._best.see(result)
-        # If a member's script stops training, keep the last model to which all have contributed.
         are_all_training = self._owners.see_round(result, self._counter.partners())
         await self._last_complete.after_round(
             result.round, self._owners.training, are_all_training=are_all_training
@@ -345,12 +358,12 @@ class Loop:
         the number of peers that count for `training.min_peers`.
         """
         local = self._local
-        present = local.trainers.count()
+        present = local.trainers.count()  # also those that will train soon, and this peer
         if sites_reason := self._first_round.sites():
             return _Wait(sites_reason)
         if present == 1 and (conflict := local.trainers.version_conflict()):
-            # Wait for the upgrade. A model that this peer trained alone would replace the others'
-            # model afterwards.
+            # This peer is alone because its release cannot link with another member's. Wait for an
+            # upgrade: a model that it trained alone would replace the others' model afterwards.
             return _Wait(conflict)
         if start_reason := self._first_round.waits():
             return _Wait(start_reason, until=self._first_round.until)
@@ -359,8 +372,8 @@ class Loop:
         # With secure aggregation: there is no sum group in which this peer could sum its update.
         if self._needs_group and (wait_reason := self._needs_group.why_wait()):
             return _Wait(wait_reason)
-        # Even with too few peers, join a turn that partners have begun. They would otherwise
-        # advance the joint model without this peer, which would then no longer hold it.
+        # With a plan, join a turn that partners have begun, even with too few peers. They would
+        # otherwise advance the joint model without this peer, which would have to fetch it again.
         if ready_count < self._job.peers_needed and not self._exchange.planner.is_turn_begun:
             reason = f"{ready_count} of at least {self._job.peers_needed} peers are here"
             if fetching := local.trainers.fetching():
@@ -382,11 +395,12 @@ class Loop:
         else:
             self._stage.change(Activity(wait.state, wait.reason))
         local.progress.waits.wait_for(wait.peers, trio.current_time())
-        # The user may start another script meanwhile. That wakes no task here, so poll.
+        # The user may start another script meanwhile, whose optimizer has to be compared. That
+        # wakes no task here, so poll.
         poll_at = trio.current_time() + ASK_S if self._job.trains_script else math.inf
         with trio.move_on_at(min(wait.until, poll_at)):
             await local.changed()
-        local.progress.waits.wait_for((), trio.current_time())
+        local.progress.waits.wait_for((), trio.current_time())  # the wait is over
 
     @property
     def _has_no_next_round(self) -> bool:
@@ -403,9 +417,12 @@ class Loop:
         return is_new and present > 1 and not self._local.view.states()
 
     async def _check_layout(self) -> None:
-        """Compare this peer's model with the neighbours'. In the first round, peers may have begun
-        at the same time with different models. Later, a training script may have unfrozen layers
-        that the others do not train."""
+        """Compare this peer's preparation and layout with the neighbours'.
+
+        In the first round, peers may have begun at the same time with different models, which is an
+        error. Later, a training script may have unfrozen layers that the others do not train, which
+        gives a warning.
+        """
         local = self._local
         await self._warn_of_preparation()
         if local.progress.position.round == 0:
@@ -428,7 +445,7 @@ class Loop:
             self._monitors.end_warning(OPTIMIZERS)
 
     async def _warn_of_plan(self) -> None:
-        """Warn while a member keeps disturbing the plan."""
+        """Show the planner's warning about a member that disturbs the plan, while it has one."""
         if warning := self._exchange.planner.warning:
             await self._work.warn(PLAN, warning)
         else:
@@ -481,12 +498,13 @@ class Loop:
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
             # Another script may use other settings for differential privacy.
             self._ledger.reschedule()
-            await self._exchange.take_up_model()
+            await self._exchange.take_up_model()  # tell it that the model is the new script's
             return None
         return result
 
     def _record(self, result: RoundResult) -> None:
-        """Show, report and store a result."""
+        """Show, report and store a result. That of a turn with several rounds is split into one row
+        for each round."""
         local = self._local
         round_results = result.by_round()
         self._last_result = round_results[-1]
@@ -494,8 +512,8 @@ class Loop:
         has_mixed = bool(result.mixed or result.merged)
         local.contribution.on_round(result.round_s or 0.0, has_mixed=has_mixed)
         # Share the round's metrics, except in two cases. With differential privacy, a loss would
-        # reveal something about the records. With survival data, it rests on a round's events,
-        # which may be few and are not counted.
+        # reveal something about the records. With survival data, it rests only on the round's
+        # events. Their number is unknown, so it may be below the threshold for small cells.
         if not self._job.privacy.active and not self._job.data.task.has_events:
             # For a script, only its evaluations tell the number of held-out records.
             last = local.progress.results.last or {}
@@ -554,7 +572,7 @@ class Loop:
         if await self._rounds.finish():
             self._local.contribution.on_round(0.0, has_mixed=True)
             self._monitors.forget_rounds_alone()
-        # Let the learner finish its training, which may change the model once more.
+        # A user's own algorithm may have a last step, which changes the model once more.
         async with self._round_lock:
             has_finished = await self._work.finish(self._stage)
         # With an all-or-nothing exchange, the models are equal already.
@@ -570,12 +588,13 @@ class Loop:
                 await self._local.changed()
                 continue
             await self._catch_up.follow(peers_to_follow)
-            if self._local.progress.state is State.BOOTSTRAPPING:  # the model has arrived
+            # `follow` leaves this state behind if the model has arrived.
+            if self._local.progress.state is State.BOOTSTRAPPING:
                 await self._end(reason)
 
     async def _merge(self) -> None:
         """Merge the peers' models, and record the last round again with the new metrics."""
-        self._final_models.post_merging()
+        self._final_models.post_merging()  # tells the others that this peer has done its rounds
         while training := self._ending.awaited_by_merge():
             await self._wait(
                 self._wait_for_training("the rounds are done here, but not at", training)

@@ -1,7 +1,8 @@
 """Decides whether a job waits only for people, so that this peer's other jobs can go first.
 
 A job waits for people if someone has to approve it, join it, start a daemon or a script, repair
-their data, or end a pause. It then gives up its place if another job wants it (`Status.gives_way`).
+their data, or end a pause. It then gives up its place if another job wants it. Its status has
+`gives_way` set, which is unrelated to a run that gives way to dpsgd.
 
 Rules kept here:
 - the decision does not depend on a running learner. Otherwise a job that has just given up its
@@ -29,8 +30,7 @@ from learner.job import reasons
 from learner.job.settings import Job
 
 GRACE_S = 10.0
-# The reasons for which another member may not be training, and which end without an action of its
-# owner.
+# A member that does not train sends a reason code. These codes need no action of its owner.
 TEMPORARY_REASONS = (
     "",
     reasons.TIME_SLICE,
@@ -79,8 +79,8 @@ class PeopleWait:
         if job is not None:
             self._follow_own_state()
             status = self._why_waiting(job)
-        # A new wait sets the status only at `look_at`, GRACE_S after it began. There is no such
-        # delay if the job waits already, or is at rest and so has no learner to lose.
+        # A new wait takes effect only GRACE_S after it began, at `look_at`. There is no such delay
+        # if the job waits already, or if it has no working learner to lose (`is_at_rest`).
         now = trio.current_time()
         self.look_at = min(self.look_at, now + GRACE_S)
         is_due = self.status or self._local.progress.state.is_at_rest or now >= self.look_at
@@ -116,6 +116,7 @@ class PeopleWait:
         if local.pause:
             command = "gossipctl train resume" if local.paused else "gossipctl job resume"
             resume = Remedy(f"to go on: {command}", page="")
+            # If all are paused, this peer needs no action of its own owner, which TIME_SLICE says.
             code = reasons.PAUSED if local.paused else reasons.TIME_SLICE
             return _status_without_place(Message(f"training is paused {local.pause}", resume), code)
         if self._has_unapproved_sites(job):
@@ -145,13 +146,14 @@ class PeopleWait:
         approved = local.approvals.named
         if not job.privacy.secure_aggregation or approved is None or local.progress.start.has_begun:
             return False
+        # A site has joined if it has a member. Until all have, the job waits for the missing sites.
         have_all_joined = all(map(local.sites.members_of, job.study.expected))
         return have_all_joined and bool(local.sites.members_of_all(job.study.expected) - approved)
 
     def _held_up_members(self) -> set[str]:
         """Return the members that do not train until their owners act."""
         progress = self._local.progress
-        expected_scripts = self._notices.read(SCRIPT)
+        expected_scripts = self._notices.read(SCRIPT)  # by member: whether it expects a script
         held_up = set(progress.withdrawals)
         for peer, code in self._notices.read(REASON, progress.run).items():
             is_script_coming = code == reasons.NO_SCRIPT and expected_scripts.get(peer)
@@ -170,7 +172,8 @@ class PeopleWait:
         awaited = []
         for site in missing(progress.start.roster):
             peer = site.peer or ""
-            # A site that is only preparing or connecting needs no person.
+            # A site that is still loading or connecting needs no person, unless it is held up, or
+            # blocked by this peer's owner.
             will_be_ready = site.state in (Standing.NOT_READY, Standing.NOT_LINKED)
             will_be_ready = will_be_ready and peer not in held_up and not local.trust.blocks(peer)
             if peer != local.overlay.my_id and not will_be_ready:

@@ -3,15 +3,17 @@
 The preparation has changed between releases, and a trained model needs the version with which it
 was trained.
 
-The versions are numbered from 1: AS_STORED, AS_SEEN, BY_RECORD, WHOLE, and later ones. UNNAMED is
-the default, and equals AS_SEEN.
+In this file, a *version* is one of the preparation, not of the job. The versions are numbered
+from 1: AS_STORED, AS_SEEN, BY_RECORD, WHOLE, and later ones. UNNAMED is the default, and equals
+AS_SEEN. `depends_on_preparation` is true if versions 1 and 2 give different inputs for a peer's
+data.
 
 Rules kept here:
 - a job that names a version uses it. Any other run keeps the version with which it began here;
 - for a run of an earlier release, the version is inferred from what that release stored. If that is
   not possible, and the version matters for this peer's data, the owner is asked;
 - a new run takes the version of the model that it continues. A peer without a model takes its
-  neighbours' version, because they may be unable to change their version.
+  neighbours' version, because a trained model or an older release ties them to it.
 """
 
 from __future__ import annotations
@@ -80,7 +82,7 @@ class Choice:
         again, and "job" if the owner has to choose."""
         if self._posted.job.trains_script:
             return ()
-        run = configured.continues or self._posted.run
+        run = configured.continues or self._posted.run  # the run whose model was loaded
         trained_with = self._version_of_model(run) if configured.trained else UNNAMED
         # A fixed version stays, even if the model was trained with another. The owner is only told.
         if self._fixed_version:
@@ -91,11 +93,13 @@ class Choice:
             return (
                 (CHANGED.format(now=self._fixed_version, before=trained_with),) if differs else ()
             )
+        # Otherwise take the model's version. If that is unknown but does not matter, keep the
+        # guess.
         if trained_with == UNKNOWN and configured.depends_on_preparation:
             raise LearnerFailed("job", question(run), reason_code=reasons.PREPARATION)
         wanted = trained_with or self.version
         if wanted != self.version:
-            change(self._store, self._posted.run, wanted)
+            change(self._store, self._posted.run, wanted)  # always raises
         # Go on if this fails: the store reports that itself, and checkpoints hold the version too.
         with contextlib.suppress(StoreFailed):
             remember(self._store, self._posted.run, wanted)
@@ -113,13 +117,14 @@ def of_saved_run(store: JobStore, saved: SavedRun) -> int:
     if version := remembered(store, saved.run):
         return version
     meaning = _meaning(saved.newest)
-    if not meaning:  # checkpoints describe their inputs only from protocol version 17 on
+    if not meaning:  # checkpoints describe their inputs only from protocol 17 on
         return AS_STORED
     if meaning.get("preparation") in VERSIONS:
         return int(meaning["preparation"])
-    # Protocol version 17 saved a new checkpoint of every run that it opened, so the checkpoint does
-    # not show which release trained the run. The stored rounds do: before that version, a round's
-    # metrics had no key "merged".
+    # The release with protocol 17 wrote this checkpoint. It trained with AS_SEEN, but it also saved
+    # the runs of older releases again, which used AS_STORED. The stored rounds show which release
+    # trained them: only from that release on, they have the key "merged". If the first and the last
+    # round differ, both releases have trained the run.
     first_and_last = store.first_and_last_round(saved.run)
     versions = {AS_SEEN if "merged" in row else AS_STORED for row in first_and_last}
     return versions.pop() if len(versions) == 1 else UNKNOWN
@@ -152,9 +157,9 @@ def of_neighbours(
     """Return the version that a peer without a trained model adopts from its neighbours, or UNKNOWN
     if it keeps its own version.
 
-    It adopts a version on which all neighbours that count agree. A neighbour counts if it has a
-    trained model, has chosen another version than the default, or runs an older release, which may
-    be unable to change. Such a release does not send `depends_on_preparation`.
+    It adopts a version if all neighbours that are tied to one agree, and they are more than
+    `max_byzantine`. A neighbour is tied if it has a trained model, runs an older release (which
+    does not send `depends_on_preparation`), or has chosen another version than the default.
     """
     versions = [
         state.preparation
@@ -216,7 +221,7 @@ def _meaning(checkpoint: Path | None) -> dict[str, Any]:
     with contextlib.suppress(OSError, NoCheckpoint):
         if checkpoint is not None:
             return read_meaning(checkpoint)
-    # Without a readable checkpoint, there is no model whose version could be lost.
+    # Without a readable checkpoint, there is no trained model, so the default will do.
     return {"preparation": UNNAMED}
 
 

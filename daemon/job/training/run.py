@@ -1,6 +1,6 @@
 """Builds the parts of one run, and answers the owner's and the neighbours' requests during it.
 
-A run gets its first model (`catch_up`), and then repeats rounds (`loop`). The learner pauses
+The rounds themselves are in `daemon.job.training.loop`. The learner pauses
 between batches, so API calls and joining peers can get a snapshot, an evaluation, an export or a
 checkpoint at any time. Only replacing the model waits for the end of the round.
 
@@ -120,6 +120,7 @@ class Run:
             return not start.lies and has_plan(notices, start.posted)
 
         def choice() -> Choice:
+            """Return what gossipd has chosen for the settings that the job's file left open."""
             return choice_of(notices, start.posted) or Choice()
 
         setup = Setup(
@@ -171,7 +172,8 @@ class Run:
         )
 
     def _report_start(self) -> None:
-        """Report the model and round from which this run starts."""
+        """Put the model's layout and size into the status. If the model comes from a checkpoint,
+        report that, and restart the algorithm's sums."""
         local = self._local
         configured = self._configured
         progress = self._local.progress
@@ -204,10 +206,12 @@ class Run:
         self._nursery.start_soon(self._owners.follow)
         try:
             data_dir = self._folder.parents[1]
+            # Record that a new private run is not affected by a privacy bug of earlier releases.
             await mark_if_new(self._local.store, data_dir, self.run, self._job)
             await self._loop.train()
         finally:
-            self.ledger.release()
+            self.ledger.release()  # frees the privacy budget that this run has reserved
+            # The status no longer shows a wait for other peers.
             self._local.progress.waits.wait_for((), trio.current_time())
             self._has_ended = True
             for scope in self._waiting_requests:
@@ -217,8 +221,9 @@ class Run:
         """Make all peers restart the algorithm's sum over all peers, if it keeps such a sum (as
         gradient tracking does).
 
-        Call this when this peer's model was loaded or replaced, so that its summand is lost. A new
-        member entry changes the digest of the participants, which triggers the restart.
+        Call this when this peer's model was loaded or replaced, because its summand is then lost.
+        Peers restart the sum whenever a participant's member entry changes, so `describe_me`
+        publishes a new entry.
         """
         if self._configured.keeps_sum:
             self._local.overlay.describe_me()
@@ -226,15 +231,16 @@ class Run:
     def has_gradients(self, stream: str) -> bool:
         """Whether the blobs of a stream carry this peer's mean gradient, if it has computed one."""
         # Only the algorithm SCAFFOLD sends gradients, and only in a round's messages. The first
-        # word of their stream's name is STREAM, SHARE (in a secure sum), or ASK (in an exchange
-        # in the background, for the messages of both neighbours).
+        # word of their stream's name is STREAM in an ordinary round, SHARE in a secure sum, and ASK
+        # in an exchange in the background.
         has_messages = stream.partition(" ")[0] in (STREAM, SHARE, ASK)
         return self._job.algorithm.name == SCAFFOLD and has_messages
 
     # Requests to the learner from outside the run.
 
     async def ask(self, command: Command, answer: type[R]) -> tuple[R, Buffer]:
-        """Send the learner a command that changes nothing (`messages.LOOKS`).
+        """Send the learner a command that does not change the model, so that it may come during a
+        round.
 
         If the caller is cancelled (a client disconnected), the command still runs to its end.
         Raises LearnerFailed, LearnerDied.
@@ -277,8 +283,8 @@ class Run:
         """Return the blob that a neighbour requests. Raises FetchFailed."""
         if want.scope != self.run:
             raise FetchFailed("another job is running here")
-        # The names and shapes of the model's tensors. The zeros are the blob's version and its
-        # number of records, which mean nothing here.
+        # The names and shapes of the model's tensors. A blob's version and weight mean nothing
+        # here.
         if want.stream == TENSORS:
             return Blob(0, self._configured.layout, 0, self._tensors)
         # With an all-or-nothing exchange, always serve: a slower member may need a slice of the
@@ -314,8 +320,8 @@ class Run:
     async def _take_model(self, fragment: int = 0, *, sent: bool = False) -> tuple[int, Buffer]:
         """Copy the model from the learner, and return the number of completed rounds and the bytes.
 
-        A `fragment` above 0 selects one fragment. With `sent`, return the model as the neighbours
-        know it. See `daemon.job.exchange.outbox.TakeModel`. Raises FetchFailed.
+        `fragment` 0 is the whole model. With `sent`, return the model's public copy. Raises
+        FetchFailed.
         """
         if not sent:
             self._check_serving()
@@ -328,7 +334,8 @@ class Run:
         return taken.round, vector
 
     async def _import(self, path: str, file: Path) -> Imported:
-        """Replace the model between two rounds, and update all that depends on it."""
+        """Replace the model by that in `file` between two rounds, and update all that depends on
+        it. `path` is the name that the owner is shown."""
         local = self._local
         progress = self._local.progress
         async with self._round_lock:

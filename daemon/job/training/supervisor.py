@@ -5,8 +5,6 @@ cancel scope `_job_scope`, and repeats. `obey` watches for reasons to end that l
 learner by cancelling the scope, as the owner's commands do. That does not end the run: if the job
 is still the same, the next learner continues from the run's checkpoint.
 
-While no learner is started, the status shows why: the obstacle (`daemon.job.state.status_keeper`).
-
 Rules kept here:
 - a learner that dies or fails is restarted from its checkpoint after a growing delay. The overlay
   is not affected. Most errors are temporary: a stale file handle, too little memory for a moment, a
@@ -92,8 +90,7 @@ class Supervisor:
         experiments: Experiments,
     ) -> None:
         """`start_learner` is a context manager that starts a new learner for a run. The learner
-        ends with the block. If it gets a `Reach`, it is sandboxed to the files that the `Reach`
-        lists.
+        ends with the block. `config.job` is the id by which `places` knows this job.
         """
         self._local = local
         self._board = board
@@ -106,8 +103,8 @@ class Supervisor:
         # The job, if it needs nothing at this peer except a place; otherwise None.
         self._runnable: Job | None = None
         self._base = base  # gets the job's pretrained model to this peer
-        # The last status of a finished run whose learner was ended to make room for another job, by
-        # the run's name. This has at most one entry.
+        # {run: its last status}, if a finished run has given its place to another job. It then
+        # keeps that status, and gets no new learner. Otherwise this is empty.
         self._resting: dict[str, Status] = {}
         self.script = ScriptProcess(local, board, config, may_run=self.may_run)
         self._stopped = False
@@ -156,11 +153,12 @@ class Supervisor:
         with trio.CancelScope(shield=True):  # a client that disconnects must not interrupt this
             if stopped:
                 await self.save(evaluates=True)
-                # Set this before the script is told to finish, and asks for its next run.
+                # Set this already: a script that is told to finish may ask for its next run at
+                # once, and must find the job stopped.
                 self._stopped = True
                 await self.finish_script("this peer's owner has stopped training")
-            # A start also retries the study's failed statistics. These need the learner, so a
-            # finished run must leave `_resting`.
+            # A start also retries the study's failed statistics. These need a learner, even if the
+            # run has finished.
             elif self._extension.try_again():
                 self._resting = {}
             self._stopped = stopped
@@ -179,24 +177,27 @@ class Supervisor:
             await ended.wait()
 
     async def obey(self) -> None:
-        """End the learner when the job is stopped at all peers or another job gets its place,
-        and start it again when the job continues. Runs until cancelled."""
+        """End the learner when another job gets its place, this peer's site changes, or the job is
+        stopped at all peers. Runs until cancelled."""
         local = self._local
         was_stopped = False
         while True:
             self._follow_people()
             is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
-                self._places.want(self._config.job, None)
-            # Features are computed before the run is loaded, so there is no checkpoint to save yet.
+                self._places.want(self._config.job, None)  # the job needs no place any more
+            # The place is lost while the learner computes a base's features. The run is not loaded
+            # yet, so there is no checkpoint to save.
             is_computing_features = local.progress.start.features is not None
             if is_computing_features and not self._places.has(self._config.job):
                 self._cancel_learner()  # the features are continued in the job's next time slice
+            # The place is lost while a run is loaded.
             if self.current is not None and not self._places.has(self._config.job):
                 self._resting = {self.current.run: local.progress.status} if is_done else {}
                 await self.save(evaluates=True)
                 await self.finish_script("another job has its turn")
                 self._cancel_learner()
+            # This peer now belongs to another site of the study than its learner was told.
             if self._configuration.has_site_changed():
                 await self.save()
                 self.restart()
@@ -207,23 +208,24 @@ class Supervisor:
             if bool(local.stopped_for_all) != was_stopped:
                 self.restart()
             was_stopped = bool(local.stopped_for_all)
-            with trio.move_on_at(self.people.look_at):
+            with trio.move_on_at(self.people.look_at):  # when a wait for people takes effect
                 await local.news()
 
     def _follow_people(self) -> None:
-        """Let other jobs go first while this one waits for people."""
+        """Let other jobs go first while this one waits for a person's action, such as an
+        approval."""
         self.people.update(self._runnable, self._places.time_slice)
         self._places.set_waiting(self._config.job, self.people.status is not None)
 
     def restart(self) -> None:
         """End the current learner without saving, because something has changed. A new learner
-        starts if the job may run.
+        starts if the job may run. Remembered faults of the owner's data or script are forgotten.
         """
         self.people.try_again()
         self._cancel_learner()
 
     def _cancel_learner(self) -> None:
-        self.script.retry()
+        self.script.retry()  # a script that has ended or failed may start again
         if self._job_scope is not None:
             self._job_scope.cancel()
         self._local.touch()
@@ -237,8 +239,8 @@ class Supervisor:
         # While a run is starting or fetching its first model, there is nothing to save.
         if run is None or progress.state in (State.STARTING, State.BOOTSTRAPPING):
             return
-        # If a signal to the process group ended the learner too, it has already saved.
         with trio.move_on_after(SAVE_TIMEOUT_S) as scope:
+            # A signal to the process group may have ended the learner too. It has then saved.
             with contextlib.suppress(LearnerDied):
                 # Save without evaluating first, so that a slow evaluation loses no work.
                 await run.checkpoints.save()
@@ -314,8 +316,8 @@ class Supervisor:
         failed_to_load = isinstance(error, LearnerFailed) and not self._launcher.is_configured
         is_script_error = isinstance(error, LearnerFailed) and error.kind == "script"
         # Two errors are not counted, because the state shows them until they are solved: a missing
-        # script, and a job that cannot be loaded. The second does count if it follows other
-        # failures.
+        # script, and a job that cannot be loaded. The second does count if other failures have been
+        # counted before it (`have_begun`).
         if is_script_error or (failed_to_load and not self._failures.have_begun):
             self._failures.forget()
             return failed_to_load
@@ -341,7 +343,8 @@ class Supervisor:
         return Status(State.FAILED, reason, reason_code)
 
     async def _next_job(self, learners: LearnerKeeper) -> PostedJob:
-        """Wait for a job that may run here, and for its place."""
+        """Wait for a job that may run here, and for its place. Meanwhile the status shows the
+        obstacle."""
         places = self._places
         job_id = self._config.job
         while True:
@@ -352,6 +355,7 @@ class Supervisor:
             # A finished run that has given up its place does not ask for it again.
             if obstacle is None and posted is not None and not places.has(job_id):
                 obstacle = self._resting.get(posted.run)
+            # Ask for a place only if nothing else is in the way. None withdraws the request.
             places.want(job_id, self._config.priority if obstacle is None else None)
             if obstacle is None and not places.has(job_id):
                 obstacle = self.people.status or AWAITS_TIME_SLICE
@@ -381,7 +385,7 @@ class Supervisor:
             return Status(State.STOPPED, Message("by this peer's owner"), reasons.STOPPED)
         if posted is None:
             return Status(State.IDLE, Message("there is no job yet"))
-        if self._local.is_outside:
+        if self._local.is_outside:  # of a closed study
             return Status(State.IDLE, Message.of(OUTSIDE))
         if self._local.stopped_for_all:
             return Status(State.STOPPED, Message(self._local.stopped_for_all))
@@ -394,13 +398,13 @@ class Supervisor:
     async def _run_until_failure(
         self, posted: PostedJob, learners: LearnerKeeper
     ) -> BaseException | None:
-        """Run a learner. Returns the LearnerDied, LearnerFailed or PartImpossible that ended it, or
-        None if the run has to restart without an error.
+        """Run a learner. Returns the error that ended it, or None if the run has to restart without
+        an error. After a permanent error, this waits until `_job_scope` is cancelled.
         """
         error: BaseException = LearnerDied("it ended by itself")
         self._learner_ended = trio.Event()
         try:
-            await record_use(self._local, self._board, self._config, posted)
+            await record_use(self._local, self._board, self._config, posted)  # in the audit log
             await self._launcher.run(posted, learners)
             return None
         except* (LearnerDied, LearnerFailed, PartImpossible) as group:
@@ -410,7 +414,6 @@ class Supervisor:
         # The kind 'anew' is no error: the run only asks for a new learner.
         if isinstance(error, LearnerFailed) and error.kind == "anew":
             return None
-        # This wait ends only when `_job_scope` is cancelled.
         if self._is_permanent(error):
             await self._wait_for_user(error)
         return error
@@ -423,6 +426,7 @@ class Supervisor:
             return error.kind in PERMANENT or (
                 error.kind == "model" and not self._launcher.is_configured
             )
+        # The part of the data set that is configured for this peer does not fit the job.
         return isinstance(error, PartImpossible)
 
     async def _wait_for_user(self, error: BaseException) -> None:

@@ -9,15 +9,16 @@ also fits each run anew.
 
 A job from a file lists which settings the file has: those of the run length in `length_keys`, and
 those of [algorithm] in `algorithm_keys`. Both are None in a posted job and in its copies.
+`written_length(job)` returns the run length that the file has, and `as_written(job, length)` resets
+the rest of the run length to the defaults. `experiment.number` is 0 outside of an experiment.
 
 Rules kept here:
-- only a job from an owner's file or table becomes the template. A copy of the posted job, as from a
-  script or from `job.repeat`, changes only the template's sites and its `training.min_peers`;
+- only a job that an owner has written becomes the template. A copy of the posted job, as from a
+  script or from `job.repeat`, changes only the template's [study] and its `training.min_peers`;
 - a changed file that goes on with the same training keeps the last fit, until a script fits anew;
 - a script's fit changes a version only until that version has trained a round;
-- earlier releases did not say whether the owner or a script set the length. The length then counts
-  as the owner's, unless it is the default, or the audit log shows that it replaced the default
-  before any round was trained.
+- earlier releases did not say whether the owner or a script set the length. It then counts as the
+  owner's, unless it is the default, or `restore` finds that a script has fitted it.
 """
 
 from __future__ import annotations
@@ -71,15 +72,15 @@ class Templates:
         posted = self._board.posted
         if posted is None or not posted.job.trains_script or not self.is_assumed():
             return
-        # The sign of a fit is a previous version that had the default rounds, and never trained. A
-        # run's name is its version and a digest of its job, so compute the name that such a version
-        # would have. The audit log then shows if it existed, and the store if it trained.
+        # A script has fitted them if the previous version was the same job with the default rounds,
+        # and never trained. Compute the name that such a run would have, from its version and its
+        # job. The audit log shows whether it was posted, and the store whether it trained.
         training = replace(posted.job.training, rounds=DEFAULTS["rounds"])
         unfitted_run = run_name(
             posted.version - 1, replace(posted.job, training=training).to_json()
         )
         store = self._local.store
-        # If the log cannot be read, the script reports the length that it finds.
+        # If the log cannot be read, the length counts as the owner's.
         with contextlib.suppress(OSError):
             was_posted = await store.in_thread(audit.about_run, peer_dir, unfitted_run)
             if was_posted and unfitted_run not in await store.in_thread(store.runs):
@@ -134,9 +135,10 @@ class Templates:
 
     def with_last_fit(self, job: Job) -> Job:
         """Return an owner's `job` with the current run's fit filled in, if the job continues that
-        run.
+        run. Any other job is returned unchanged.
 
-        Otherwise the other peers would train on to the default length, or begin at round 0.
+        Without the fit, the job would have the default length. The other peers would then train on
+        to that length, or take it for another training and begin at round 0.
         """
         posted = self._board.posted
         if posted is None or posted.job.experiment.number or job.length_keys is None:
@@ -161,8 +163,8 @@ class Templates:
         return replace(job, algorithm=algorithm, algorithm_keys=keys)
 
     def is_late_fit(self, job: Job, runs: Sequence[SavedRun]) -> bool:
-        """Whether a script's `job` is only a new fit for a version that has already trained.
-        `runs` are the saved runs, the newest first.
+        """Whether a script's `job` is only a new fit for a version that has already trained a round
+        of its own. `runs` are the saved runs, the newest first.
         """
         posted = self._board.posted
         if posted is None:
@@ -183,6 +185,7 @@ class Templates:
         training = replace(template.training, min_peers=posted.job.training.min_peers)
         template = replace(template, training=training)
         self._store(template if template.trains_script else None)
+        # The experiment remembers from which template its runs were made.
         self._experiments.on_led(posted.job.experiment.number, template)
 
     def on_posted(self, *, leads: bool) -> None:
@@ -192,7 +195,7 @@ class Templates:
 
     def correct(self, job: Job) -> None:
         """Replace a guessed template by `job`, the owner's file from which the current version was
-        made. The script's experiments stay the same.
+        made. The experiments that were made from the guess now belong to that file.
         """
         self._experiments.on_corrected(self.current(), job)
         self._store(job)
@@ -204,13 +207,14 @@ def template_of(posted: Job, choice: Choice) -> Job:
     """
     length = written_length(posted) if choice.length is None else choice.length
     job = as_written(replace(posted, experiment=Experiment()), length)
-    # Infer whether the leader's file named the graph. It did if gossipd could have chosen to mix
-    # all with all, and has not. Only releases that set `scales_steps` make that choice.
+    # Infer whether the leader's file named the topology. If a file with an automatic plan names
+    # none, gossipd sets `mixes_with_all`. So where that is missing, the file named one. This holds
+    # only since 0.7.0, whose choices all have `scales_steps`.
     could_mix_with_all = (
         choice.scales_steps and (choice.plans or posted.plan.auto) and leaves_graph(job)
     )
     job = replace(job, names_graph=could_mix_with_all and not choice.mixes_with_all)
-    if not choice.keys:
+    if not choice.keys:  # the file named the algorithm
         return job
     # gossipd has chosen the algorithm, so the file has at most the weighting in [algorithm].
     written = () if WEIGHTING in choice.keys else (WEIGHTING,)
