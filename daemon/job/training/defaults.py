@@ -113,14 +113,14 @@ def _decode(text: str) -> Choice:
         table = json.loads(text)
         script = table["script"]
         return Choice(
-            tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
-            printable(str(table["reason"])[:MAX_REASON]),
-            ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
-            bool(table["gives_way"]),
-            bool(table.get("plans")),  # release 0.5.0 does not send this key
-            _decode_length(table.get("length")),
-            bool(table.get("mixes_with_all")),
-            bool(table.get("scales_steps")),
+            keys=tuple(key for key in (NAME, WEIGHTING) if key in table["keys"]),
+            reason=printable(str(table["reason"])[:MAX_REASON]),
+            script=ScriptTraits(str(script["uncorrected"]), bool(script["has_samples"])),
+            gives_way=bool(table["gives_way"]),
+            plans=bool(table.get("plans")),  # release 0.5.0 does not send this key
+            length=_decode_length(table.get("length")),
+            mixes_with_all=bool(table.get("mixes_with_all")),
+            scales_steps=bool(table.get("scales_steps")),
         )
     except (KeyError, TypeError) as error:
         raise ValueError(f"no choice of defaults: {error}") from None
@@ -218,9 +218,9 @@ class Defaults:
         # reason that a script gives if it cannot use scaffold.
         wants_plan = wants_plan and may_have_plan(job) and traits.uncorrected != IS_FLOWER
         return job, Choice(
-            open_settings,
-            reason[:MAX_REASON],
-            traits,
+            keys=open_settings,
+            reason=reason[:MAX_REASON],
+            script=traits,
             plans=wants_plan,
             mixes_with_all=is_graph_open and (wants_plan or job.plan.auto),
             scales_steps=True,

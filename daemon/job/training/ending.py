@@ -191,14 +191,14 @@ class Ending:
         if why_models_differ(job, is_merged=local.ends_with_merge(job)):
             return False
         # By member that has the prevailing model: the rounds that it has trained.
-        holders = self._final_models.prevailing()
+        winners = self._final_models.prevailing()
         tally = local.contribution.tally
         rounds_left = job.training.rounds - local.progress.position.round
         # A competing model gets its highest sum if this peer and all members that still train
         # complete all rounds.
         max_competing_rounds = rounds_left + (tally.rounds if tally else 0)
         max_competing_rounds += job.training.rounds * len(self._final_models.training())
-        return sum(holders.values()) > max_competing_rounds and not finished.isdisjoint(holders)
+        return sum(winners.values()) > max_competing_rounds and not finished.isdisjoint(winners)
 
     @property
     def _lacks_updates(self) -> bool:

@@ -175,14 +175,14 @@ class FirstRound:
             if now < deadline:
                 deadlines[peer] = deadline
             elif is_measured and fetched_bytes < local.progress.model.size_bytes:
-                self._name_too_slow(peer)
+                self._warn_too_slow(peer)
         if not deadlines:
             return ""
         self.until = min(deadlines.values())
         verb = "is" if len(deadlines) == 1 else "are"
         return f"{local.names_of(deadlines)} {verb} fetching the first weights"
 
-    def _name_too_slow(self, peer: str) -> None:
+    def _warn_too_slow(self, peer: str) -> None:
         if peer not in self._too_slow:
             self._too_slow.add(peer)
             # The factor 8e-6 converts bytes per second to Mbit/s.
@@ -199,10 +199,8 @@ class FirstRound:
             return ""
         if self._have_others_begun():
             return ""
-        if (
-            len(local.members.preparing) <= self._max_byzantine
-            and self._preparing_until == math.inf
-        ):
+        could_all_be_byzantine = len(local.members.preparing) <= self._max_byzantine
+        if could_all_be_byzantine and self._preparing_until == math.inf:
             self._preparing_until = now + max(STRAGGLER_S, now - self._began)
         self.until = self._preparing_until
         if now >= self.until:

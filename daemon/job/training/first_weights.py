@@ -105,9 +105,10 @@ class FirstWeights:
         while True:
             # Step 1: if a neighbour has begun, take its weights, even if they are still untrained.
             # Prefer the leader. Only an all-or-nothing exchange tries further donors.
-            begun_neighbours = local.view.donors(local.train_state(), 0, trained=False)
+            begun_neighbours = local.view.donors(local.train_state(), min_round=0, trained=False)
             donors = sorted(begun_neighbours, key=lambda peer: peer != self._leader)
-            for donor in donors if is_all_or_nothing else donors[:1]:
+            donors_to_try = donors if is_all_or_nothing else donors[:1]
+            for donor in donors_to_try:
                 if own_sha256 and own_sha256 == self._hash_at(donor):
                     local.progress.start.first_sha256 = own_sha256
                     self._show(f"those of this peer's script, the same as {local.name_of(donor)}'s")

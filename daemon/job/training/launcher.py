@@ -52,6 +52,7 @@ if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
 FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are not complete")
+NO_SANDBOX = None  # in place of the files that a sandboxed learner may use
 
 
 class Launcher:
@@ -190,7 +191,7 @@ class Launcher:
             configured,
             tensors,
             stage=stage,
-            await_script=partial(self._await_script, stage),
+            await_script=partial(self._show_missing_script, stage),
         )
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
@@ -206,9 +207,9 @@ class Launcher:
                 stage.change(LAUNCHING)
                 version = posted.job.data.preparation or UNNAMED
                 command = await self._configuration.command(
-                    posted, [], version, on_delay=partial(_show_delay, stage)
+                    posted, runs=[], preparation=version, on_delay=partial(_show_delay, stage)
                 )
-                async with self._start_learner(lambda: posted.run, None) as learner:
+                async with self._start_learner(lambda: posted.run, NO_SANDBOX) as learner:
                     progress.learner_pid = learner.pid
                     self.is_configured = False
                     await learner.call(ReadRows(command.job, command.source, command.own), RowsRead)
@@ -236,7 +237,7 @@ class Launcher:
     async def open_table(self, posted: PostedJob) -> AsyncIterator[Learner]:
         """Open a learner that has read the job's data table, and runs none of the job's code."""
         command = await self._configuration.table_command(posted)
-        async with self._start_learner(lambda: posted.run, None) as learner:
+        async with self._start_learner(lambda: posted.run, NO_SANDBOX) as learner:
             await learner.call(command, RowsRead)
             yield learner
 
@@ -244,14 +245,13 @@ class Launcher:
         """Show the progress report of a learner that computes features or waits for a script."""
         is_computing_features = bool(working.steps)  # `steps` is then the number of records
         if not is_computing_features:
-            await self._await_script(stage, working)
+            await self._show_missing_script(stage, working)
             return
         activity = features.follow(self._local, working)
         await self._local.wait_while_paused(stage)
         stage.change(activity)
 
-    async def _await_script(self, stage: Scope, working: Working) -> None:
-        """Show that the learner waits for a script, and why. This itself does not wait."""
+    async def _show_missing_script(self, stage: Scope, working: Working) -> None:
         stage.change(self._script.while_missing(working.no_script))
 
 

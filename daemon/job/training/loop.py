@@ -130,7 +130,7 @@ class Loop:
         self._round_lock = round_lock
         self._stage = start.stage
         # A callback that shows in the status that the learner waits for a training script.
-        self._await_script = start.await_script
+        self._show_missing_script = start.await_script
         expects_partners = start.had_partners or job.experiment.number > 0
         self._links_until = trio.current_time() + FIRST_LINK_S if expects_partners else -math.inf
         history = start.history
@@ -294,7 +294,7 @@ class Loop:
             # The empty word tells the script nothing, and only asks for its state.
             script, _ = await self._learner.call(TellScript(""), ScriptTold)
             if not script.is_attached and not script.has_ended:
-                await self._work.await_script(self._await_script)
+                await self._work.await_script(self._show_missing_script)
 
     # A round.
 
@@ -347,13 +347,13 @@ class Loop:
                 if local.progress.reason != Message(problem):
                     local.report("train.failed", {"kind": "job", "reason": problem})
                 await self._wait(_Wait(problem, State.FAILED))
-            elif (wait := self._wait_for_others(ready_count)) is not None:
+            elif (wait := self._why_wait_for_others(ready_count)) is not None:
                 await self._wait(wait)
             else:
                 self._stage.change(self._work.activity)
                 return
 
-    def _wait_for_others(self, ready_count: int) -> _Wait | None:
+    def _why_wait_for_others(self, ready_count: int) -> _Wait | None:
         """Return why the next round waits for other members; None if it does not. `ready_count` is
         the number of peers that count for `training.min_peers`.
         """
@@ -493,7 +493,7 @@ class Loop:
         except LearnerFailed as error:
             if error.kind != "script":
                 raise
-            await self._work.await_script(self._await_script)
+            await self._work.await_script(self._show_missing_script)
             self._optimizers.on_new_script()
             self._monitors.end_warning(OPTIMIZERS)  # so that the new script gets the warning too
             # Another script may use other settings for differential privacy.
@@ -518,7 +518,7 @@ class Loop:
             # For a script, only its evaluations tell the number of held-out records.
             last = local.progress.results.last or {}
             held_out = local.progress.data.held_out or last.get("groups", 0)
-            local.sharing.share(held_out, self._records_of_round(result))
+            local.sharing.share(held_out, trained_on=self._records_of_round(result))
         for index, round_result in enumerate(round_results):
             row = round_result.to_json()
             local.events.add("train.round", {"round": round_result.round, **row})
@@ -530,7 +530,7 @@ class Loop:
         training = self._job.training
         samples = self._local.progress.data.samples
         if self._job.trains_script:
-            return samples if samples > 1 else 0
+            return samples if samples > 1 else 0  # 1 is the default of `gossipd.attach`
         if training.local_epochs:
             return samples
         # With `round_s`, a round lasts a fixed time, so only its result tells the number of steps.
@@ -574,11 +574,11 @@ class Loop:
             self._monitors.forget_rounds_alone()
         # A user's own algorithm may have a last step, which changes the model once more.
         async with self._round_lock:
-            has_finished = await self._work.finish(self._stage)
+            had_last_step = await self._work.finish(self._stage)
         # With an all-or-nothing exchange, the models are equal already.
         if not is_all_or_nothing and self._local.ends_with_merge(self._job):
             await self._merge()
-        await self._conclusion.conclude(reason, is_new_model=is_all_or_nothing or has_finished)
+        await self._conclusion.conclude(reason, is_new_model=is_all_or_nothing or had_last_step)
 
     async def _follow_after_end(self, reason: str) -> None:
         """Take each later joint model, until cancelled: the others may have completed a round that

@@ -124,18 +124,19 @@ class Run:
             return choice_of(notices, start.posted) or Choice()
 
         setup = Setup(
-            local,
-            watched,
-            nursery,
-            run,
-            job,
-            shareable_reply,
-            self._take_model,
-            is_planned,
+            local=local,
+            learner=watched,
+            nursery=nursery,
+            run=run,
+            job=job,
+            configured=shareable_reply,
+            take_model=self._take_model,
+            has_plan=is_planned,
             mixes_with_all=lambda: choice().mixes_with_all,
             scales_steps=lambda: choice().scales_steps,
         )
-        self.exchange = exchange_of(job)(setup)
+        exchange_class = exchange_of(job)
+        self.exchange = exchange_class(setup)
         self._counter = RoundCounter(
             setup, self.exchange, history=start.history, had_partners=start.had_partners
         )
@@ -153,7 +154,7 @@ class Run:
         self.merging = merging.exchange
         self.exchanges: Exchanges = (self.exchange, self.merging)
         self.checkpoints = Checkpoints(local, watched, job=job)
-        self._report_start()
+        self._on_model_loaded()
         self.ledger = Ledger(local, watched, run=run, job=job, owner=start.owner)
         self._owners = RunOwners(local, notices, job)
         self._loop = Loop(
@@ -171,7 +172,7 @@ class Run:
             round_lock=self._round_lock,
         )
 
-    def _report_start(self) -> None:
+    def _on_model_loaded(self) -> None:
         """Put the model's layout and size into the status. If the model comes from a checkpoint,
         report that, and restart the algorithm's sums."""
         local = self._local
@@ -251,7 +252,7 @@ class Run:
         """Download the newest models of all neighbours that have a model, by peer id."""
         configured = self._configured
         local = self._local
-        donors = local.view.donors(local.train_state(), 0)
+        donors = local.view.donors(local.train_state(), min_round=0)
         return await ModelDownloads(
             local.overlay,
             donors,
@@ -286,7 +287,7 @@ class Run:
         # The names and shapes of the model's tensors. A blob's version and weight mean nothing
         # here.
         if want.stream == TENSORS:
-            return Blob(0, self._configured.layout, 0, self._tensors)
+            return Blob(version=0, layout=self._configured.layout, weight=0, data=self._tensors)
         # With an all-or-nothing exchange, always serve: a slower member may need a slice of the
         # last secure sum.
         if not self.exchange.is_all_or_nothing:

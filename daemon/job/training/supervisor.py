@@ -185,7 +185,9 @@ class Supervisor:
             self._follow_people()
             is_done = local.progress.state.is_finished and not self._extension.needs_learner
             if is_done:
-                self._places.want(self._config.job, None)  # the job needs no place any more
+                self._places.want(
+                    self._config.job, priority=None
+                )  # the job needs no place any more
             # The place is lost while the learner computes a base's features. The run is not loaded
             # yet, so there is no checkpoint to save.
             is_computing_features = local.progress.start.features is not None
@@ -438,7 +440,7 @@ class Supervisor:
             reason_code = _reason_code(error)
         self._local.status.on_failure(Failure(Status(State.FAILED, Message.of(error), reason_code)))
         self._local.report("train.failed", {"kind": kind, "reason": str(error)})
-        self._places.want(self._config.job, None)
+        self._places.want(self._config.job, priority=None)
         await trio.sleep_forever()
 
 
