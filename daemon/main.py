@@ -83,21 +83,21 @@ async def run_node(
 ) -> None:
     """Run a daemon until it is stopped.
 
-    `ready` is called when the daemon can be used, `read_config` on SIGHUP. Raises AlreadyRunning or
-    StartFailed.
+    `job` is the job from the command line, if any. `ready` is called when the daemon can be used,
+    `read_config` on SIGHUP. Raises AlreadyRunning or StartFailed.
     """
     # A batch scheduler's warning signal is meant for training scripts, but may reach all processes
     # of its job.
     ignore_scheduler_warning()
     let_tasks_run_soon()
     allow_many_files()
-    guard_imports()
+    guard_imports()  # against modules of another release, if gossipd is upgraded while it runs
     with own_directory(config.data_dir):
         store = open_own_store(config.data_dir)
         try:
             is_joining = bool(config.overlay.join)
             submitted_job = job.name if job else ""
-            await note(
+            await note(  # in the audit log
                 config.data_dir, "start", version=VERSION, joins=is_joining, submits=submitted_job
             )
             credentials = _open_credentials(config)
@@ -113,16 +113,17 @@ async def run_node(
                     await note_policy(config, Config())
                     async with _open_node(config, store, credentials, control, read_config) as node:
                         await _serve_control(control, node)
-                        if previous is None:
+                        if previous is None:  # the daemon's first node
                             await enter_network(node, job)
                             await node.application.delete_unused_uploads(node.config.data.source)
                             ready(node)
-                            notify("READY=1")
+                            notify("READY=1")  # tells systemd
                         else:
                             await enter_network(node, None)
                             previous.replaced_by(node)
                         await _until_it_leaves(node)
                     previous = node
+                    # The owner has deleted the study. The next node gets a new store and key.
                     if node.wants_erasure:
                         store.close()
                         control.events.clear()
@@ -171,8 +172,8 @@ async def _open_node(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """Open a node with its overlay, jobs and background tasks. They end with the block. Raises
-    StartFailed.
+    """Get a node from `_open_overlay`, restore its jobs, and start its background tasks. They end
+    with the block. Raises StartFailed.
     """
     async with AsyncExitStack() as stack:
         try:
@@ -184,7 +185,8 @@ async def _open_node(
         except (StoreFailed, CannotJoin) as error:
             raise StartFailed(f"cannot start: {error}") from error
         if not config.node.name and not store.get("name"):
-            # The port distinguishes several peers on one host.
+            # Name the peer after its host. The port, or else the id, distinguishes several peers on
+            # one host. The whole name may have 64 characters.
             port = split_address(node.overlay.address)[1]
             name = f"{config.display_name[:56]}:{port or node.overlay.my_id[:4]}"
             node.overlay.describe_me(name=name)
@@ -198,9 +200,9 @@ async def _open_node(
         nursery.start_soon(watch_addresses, node)
         nursery.start_soon(node.catalogue.run)
         nursery.start_soon(keep_bases_tidy, node.catalogue)
-        if node.signer is not None:
+        if node.signer is not None:  # the network has certificates
             nursery.start_soon(keep_certificate, node)
-            nursery.start_soon(take_appointment, node)
+            nursery.start_soon(take_appointment, node)  # as a deputy
             nursery.start_soon(node.keep_sites)
         yield node
         nursery.cancel_scope.cancel()
@@ -214,8 +216,8 @@ async def _open_overlay(
     control: ControlApi,
     read_config: Callable[[], Config],
 ) -> AsyncIterator[Node]:
-    """Open a node that takes part in its network, with the members that it remembers from its last
-    start. Raises OSError, StoreFailed, CannotJoin.
+    """Join the network, open the overlay with the members from the last start, and yield the node
+    that is built around it. Raises OSError, StoreFailed, CannotJoin.
     """
     network_id, transport = await _join_network(config, store, credentials)
     signer = None if config.overlay.insecure else credentials.signer()
@@ -239,6 +241,7 @@ async def _open_overlay(
         )
 
     def open_at(address: str) -> AbstractAsyncContextManager[Node]:
+        # Only the founder can sign again the revocations that are stored in an old format.
         return open_overlay(
             _own_entry(config, store, credentials, network_id),
             make_node,
@@ -256,6 +259,7 @@ async def _open_overlay(
         )
 
     def choose_address() -> str:
+        # A daemon from `gossipd open` does not listen until its owner invites others.
         if is_undecided(config, store, credentials):
             return NOWHERE
         return listen_address(config, store)
@@ -270,16 +274,14 @@ async def _open_overlay(
 
 
 def _learner_starter(pools: Pools, job_config: Config) -> StartLearner:
-    """Return the context manager that starts a learner for one job.
-
-    Its argument `run` returns the name of the learner's run. `reach` lists the files that the
-    learner's sandbox allows, and is None without a sandbox.
-    """
+    """Return the context manager that starts a learner for one job."""
     log_file = job_config.data_dir / "learner.log"
     nice = job_config.learner.nice
 
     @asynccontextmanager
     async def start(run: Callable[[], str], reach: Reach | None) -> AsyncIterator[Learner]:
+        """`run` returns the name of the learner's run. `reach` lists the files that the learner's
+        sandbox allows, and is None without a sandbox."""
         with pools.new(run) as pool:
             async with open_learner(log_file, pool, nice=nice, reach=reach) as learner:
                 yield learner
@@ -313,6 +315,7 @@ async def _join_network(
 def _own_entry(config: Config, store: Store, credentials: Credentials, network: str) -> MemberEntry:
     """Build this peer's member entry with a raised incarnation, and store its values."""
     peer_id = credentials.peer_id
+    # With a random step, two daemons with copies of one data directory notice each other.
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     name = config.node.name or store.get("name") or config.display_name
     values = {"peer": peer_id, "network": network, "incarnation": str(incarnation)}

@@ -42,7 +42,8 @@ FIRST_LINK_S = 10.0
 
 
 class Node:
-    """A running daemon, as the control API sees it. Implements the overlay's Host."""
+    """A running daemon, as the control API sees it. For the overlay, it provides `listener` and
+    `registrar` (`overlay.runtime.Host`)."""
 
     def __init__(
         self,
@@ -84,8 +85,8 @@ class Node:
             start_learner=start_learner,
             clock=clock,
         )
-        # The registrar makes and redeems tickets, and lets a ticket's holder see a job before
-        # joining. `site_tickets` knows for which site each ticket was made.
+        # The registrar makes and redeems tickets. With `show_job`, it lets a ticket's holder see a
+        # job before joining. `site_tickets` knows for which site each ticket was made.
         show_job = partial(preview, self.catalogue)
         self.site_tickets = sites = SiteTickets(
             credentials, store, overlay, self.catalogue, self.exclude
@@ -98,7 +99,7 @@ class Node:
         self.router = PortMapping(overlay, lambda: self.config.overlay.map_port)
         self.started_at = time.monotonic()
         self.certificate_lock = trio.Lock()  # one renewal, or change of key, at a time
-        self.graph_lock = trio.Lock()  # one process at a time describes a graph
+        self.graph_lock = trio.Lock()  # one child process at a time analyses the topology
         # What `daemon.main` does after this node has stopped: build a new node, and erase the data
         # directory before that. If the erasure fails, it puts the reason into `erasure_failure`.
         self.wants_restart = False
@@ -129,7 +130,8 @@ class Node:
         self.overlay.describe_me()
 
     async def keep_sites(self) -> None:
-        """Run `SiteTickets.keep`, which tracks the invited sites. Needs certificates."""
+        """Track which sites are invited, and get this peer the certificate for its own site
+        (`take_site`) when that is due. Runs until cancelled. Needs certificates."""
         await self.site_tickets.keep(partial(take_site, self))
 
     def restart(self) -> None:
@@ -139,7 +141,8 @@ class Node:
         self._stopping.set()
 
     async def erase(self) -> str:
-        """Restart with an empty data directory. Returns why that has failed, or ''."""
+        """Restart with an empty data directory, and wait for the new node. Returns why the erasure
+        has failed, or ''."""
         if self.stopping:
             return "gossipd is stopping or starting again"
         self.wants_erasure = True
@@ -174,7 +177,7 @@ class Node:
         self._replaced.set()
 
     def stop(self) -> None:
-        """Ask this node to leave the network and end."""
+        """Ask this node to leave the network and end. This cancels a requested restart."""
         self.wants_restart = False
         self._stopping.set()
 
@@ -191,8 +194,9 @@ class Node:
         known = self.overlay.members.revocations
         if self.signer is None or not self.signer.may_revoke(revocation):
             return False
-        # Store the revocation before it is spread, so that a crash cannot lose it.
+        # `is_news` is false if the member is revoked already, or if there is no room.
         if known.is_news(revocation):
+            # Store the revocation before it is spread, so that a crash cannot lose it.
             await self.keeper.remember_revocations([revocation])
             self.overlay.revoke(revocation)
         return revocation.peer_id in known
@@ -232,7 +236,8 @@ class Node:
 
 
 def _apply_limits(overlay: Overlay, settings: OverlaySettings) -> None:
-    """The settings give bandwidth in Mbit/s, and the overlay takes bytes per second."""
+    """Apply the owner's limits for relaying and bandwidth. The settings give bandwidth in Mbit/s,
+    and the overlay takes bytes per second."""
     overlay.limit_relaying(settings.relay)
     bytes_per_mbit = 1e6 / 8
     overlay.limit_bandwidth(

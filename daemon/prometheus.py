@@ -5,7 +5,8 @@ Rules kept here:
   as Unix time;
 - no label takes more than a few dozen values over weeks. So metrics by peer are only in the control
   API;
-- a metric of a job has the label `job_name` for each added job that this peer trains;
+- a job's metrics are served for the first job, and for each added job that this peer trains. Only
+  the added jobs have the label `job_name`;
 - the names that the first release served are still served, beside the names that replaced them.
 """
 
@@ -41,8 +42,9 @@ class Figure(Generic[Subject]):
     """A metric of the whole peer, or of each job.
 
     - `text`: its help text.
-    - `read`: returns its value. If the metric has `labels`, it returns a mapping from the labels'
-      values to the metric's value. None means that a value is not known.
+    - `read`: returns its value, or None if that is not known. If the metric has `labels`, it
+      returns a mapping from the labels' values to the metric's value, such as {("data",): 5,
+      ("control",): 2} for the labels ("link",).
     """
 
     name: str
@@ -83,6 +85,7 @@ def _accuracy(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
 
 
 def _refused(job: LocalJob) -> Mapping[tuple[str, ...], Value]:
+    """Count the neighbours' refused models by cause, over all peers."""
     counts: dict[tuple[str, ...], Value] = {}
     for (_, cause), count in _refused_by_peer(job).items():
         counts[cause,] = (counts.get((cause,)) or 0) + (count or 0)
@@ -207,10 +210,10 @@ def _last_round_figure(jobs: Iterable[LocalJob]) -> Figure[LocalJob]:
     """Return the metric LAST_ROUND, changed so that it is NaN for the jobs that expect no rounds
     while another job does.
 
-    This is for owners who still use the Prometheus alert GossipdNoRound of release 0396abb, which
-    does not know the label `job_name`. That alert fires if any job expects rounds and any job's
-    last round is old, so a paused job would set it off. Leaving out the value would not help: for
-    a first job without one, the alert uses the start of the process. NaN never counts as old.
+    This keeps a paused job from setting off GossipdNoRound, a Prometheus alert that an early
+    release (0396abb) shipped. That alert cannot tell jobs apart: it fires if any job expects rounds
+    and any job's last round is old. NaN never counts as old. A missing value could, because the
+    alert then uses the start of the process.
     """
     if not any(job.local.progress.state.expects_rounds for job in jobs):
         return LAST_ROUND

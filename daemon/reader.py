@@ -16,8 +16,7 @@ Rules kept here:
 - it offers only the API methods that are marked with `WithoutDaemon`: methods that read, exports,
   the deletion of checkpoints, and withdrawals. A withdrawal must work here, because a daemon that
   was started for it would begin to train first;
-- beyond what these methods change, it writes only the audit log, and an entry in the database if
-  hashes of the data were deleted.
+- only these methods and their audit log write to the real data directory.
 """
 
 from __future__ import annotations
@@ -110,8 +109,9 @@ class Reader:
     """The methods of a node that only reads. Implements `control.app.Service`."""
 
     def __init__(self, node: Node, data_dir: Path, unrecorded: set[str]) -> None:
-        """`unrecorded` has the ids of the jobs whose table of runs exists only in the copy of the
-        database, because an earlier release wrote the directory.
+        """`data_dir` is the real data directory. `unrecorded` has the ids of the jobs whose runs'
+        settings are stored only in their checkpoints, as earlier releases did. Deleting these
+        checkpoints would lose the settings.
         """
         self.node = node
         self._unrecorded = unrecorded
@@ -133,8 +133,9 @@ class Reader:
                 return _without_download(method, job)
             case WithoutDaemon.WRITES if method.name == DELETE and job.id in self._unrecorded:
                 return _refusing(method, UNRECORDED)
-            # A directory of the oldest format (version 0) is read through a temporary directory, in
-            # which a change would be lost. So allow writes only on the real directory.
+            # Allow writes only if the node works on the real directory, which the auditor has. For
+            # the oldest format, it works on a temporary one (`open_reader`), where a change would
+            # be lost.
             case WithoutDaemon.WRITES if self.node.config.data_dir == self._auditor.data_dir:
                 return method
             case _:
@@ -165,6 +166,8 @@ class Reader:
 
 
 def _refusing(method: Method, reason: str) -> Method:
+    """Return the method with a handler that always fails with this reason."""
+
     @functools.wraps(method.handler)
     async def handler(*_: object, **__: object) -> NoReturn:
         raise RpcError(Code.NOT_TRAINING, reason)
@@ -186,7 +189,8 @@ def _without_download(method: Method, job: LocalJob) -> Method:
             needs_data = evaluates or not read_meaning(saved.newest)
             source = settings.data.source
             accessed = settings.local_names(own_data=bool(config.data.source))
-            # The data set must be one that gossipd downloads, and the job must really use it.
+            # `accessed` has the data set's entry of DOWNLOADS if the job would download it here.
+            # TORCHVISION names the folder that a download leaves.
             if needs_data and DOWNLOADS.get(source) in accessed:
                 folder = TORCHVISION[source]
                 if not (config.datasets / folder).is_dir():
@@ -220,6 +224,7 @@ async def open_reader(config: Config, folder: Path) -> AsyncIterator[Reader]:
             await idle_node.catalogue.restore()
             unrecorded = set()
             for job in idle_node.catalogue.jobs():
+                # True if runs of an earlier release were entered, which happens only in the copy.
                 if await adopt_earlier_runs(job):
                     unrecorded.add(job.id)
                 await _restore_progress(job)
@@ -233,15 +238,16 @@ def _copy_store(data_dir: Path, folder: Path) -> tuple[Store, bool]:
     Returns the copy, and whether its runs have other names than in the data directory. In that
     case, `folder` has links to their checkpoints under the new names.
     """
-    # Copy the write-ahead log first, because `gossipd backup` may move it into the database
-    # meanwhile.
+    # Copy the write-ahead log first. `gossipd backup` may move its content into the database
+    # between the two copies, and in the other order both copies would lack that content.
     for name in (f"{DATABASE}-wal", DATABASE):
         if (data_dir / name).exists():
             shutil.copyfile(data_dir / name, folder / name)
     with closing(Store(folder / DATABASE, version=VERSION)) as store:
         version = store.version
-        # A conversion first keeps a copy for a downgrade, unless KEPT says that there is one. None
-        # is needed here, because the original stays unchanged.
+        # `open_store` below converts the copy. It would first keep the old data for a downgrade,
+        # unless KEPT says that this is done. That is needless here, as the original stays
+        # unchanged.
         store.put({KEPT: str(version)})
     if version > VERSION:
         raise DirectoryTooNew("a later version of gossipd wrote it; install that version again")
@@ -276,8 +282,7 @@ def _idle_node(
     signer = credentials.signer() if credentials.chain else None
     peer = credentials.peer_id if signer else store.get("peer") or credentials.peer_id
     name = store.get("name") or config.display_name
-    trains = config.learner.enabled and not store.get(LEFT)
-    # This peer's member entry: no addresses, incarnation 1, and no part of a shared data set.
+    trains = config.learner.enabled and not store.get(LEFT)  # LEFT: it has left the first job
     me = MemberEntry(peer, name, (), 1, trains, -1)
     keeper = MemberKeeper(store)
     network = NoNetwork()
@@ -287,7 +292,7 @@ def _idle_node(
     machine = OverlayMachine(
         me, network_id=network_id, profile=profile, rng=random.Random(), now=now, signer=signer
     )
-    # Include members with expired certificates, because results name them.
+    # Without a signer, members with expired certificates are included too. Results name them.
     members = keeper.remembered(None)
     machine.remember(members, now, former=keeper.former())
     for revocation in keeper.revoked(None):
@@ -315,7 +320,7 @@ def _idle_node(
     message_signer = signer or NoSigner(peer)
     overlay = Overlay(machine, network, profile, nursery, message_signer, Resources(), make_node)
     overlay.address = NO_ADDRESS
-    assert isinstance(overlay.host, Node)
+    assert isinstance(overlay.host, Node)  # the result of `make_node`
     return overlay.host
 
 
@@ -330,6 +335,7 @@ async def _restore_progress(job: LocalJob) -> None:
 
 async def _restore_position(job: LocalJob, rounds: int) -> None:
     progress = job.local.progress
+    # Round 0 applies if there is no checkpoint.
     RoundCounter.restore(progress.position, round=0, trained=0, rounds=rounds)
     saved = await StoredRuns(job).find(job.run)
     if saved is not None and (metadata := saved.metadata) is not None:

@@ -1,16 +1,17 @@
 """Makes sure that each site of a study is represented by the right member.
 
-A member gets its site in its certificate, by redeeming a ticket that was made for that site. A
-leader without a site takes the first one on the roster that it has submitted, without a ticket. The
-founder certifies itself for that site. Another issuer gets it with a renewed certificate from the
-founder, but only if the founder does not train.
+A member gets its site in its certificate, by redeeming a ticket that was made for that site.
+
+A leader needs no ticket. If it has no site, it takes the first one on the roster that it has
+submitted. A leader that is the founder certifies itself for that site (`_own_site_to_take`). Any
+other leader asks the founder for a renewed certificate, which gets the site only if the founder
+does not train (`site_for_issuer`).
 
 Rules kept here:
 - a site has one valid ticket at each issuer, for one use: a new ticket cancels the previous ticket;
 - a ticket for a site that has a member replaces that member, which is revoked when the ticket is
   used. Only the founder can revoke every member, so only the founder invites a replacement;
-- an existing member that uses a ticket keeps its site. If the ticket is for a site, the member also
-  keeps its role;
+- an existing member that uses a ticket without a site keeps the site that it has;
 - issuers tell all members which sites are invited and which have joined, but no ticket's secret;
 - the site is stored beside its ticket, under a key that earlier releases ignore. After a downgrade,
   such a ticket admits a member without a site.
@@ -50,7 +51,7 @@ JOINED = 0
 # The most tickets, and the most joined sites, in a notice. Overflow rule: the newest tickets stay,
 # and the sites that come last in the alphabet.
 MAX_PUBLISHED = MAX_SITES
-# The time between two checks: after a full disk, and for the rosters of further jobs.
+# The longest pause of `SiteTickets.keep`, and its pause after a certificate could not be stored.
 LOOK_S = 60.0
 # The first pause before this peer asks again for its site, doubling up to LOOK_S. The founder may
 # get the job only a moment after the request.
@@ -164,6 +165,7 @@ class SiteTickets:
                 return Message("this peer", page="this computer")
             if not self._credentials.is_founder:
                 return Message("only the founder invites a replacement")
+            # The role "member" is that of all who are no issuers.
             if peer in leaders or (entry and read_chain(entry.chain).role != "member"):
                 return Message(
                     "it may invite others or has submitted a job",
@@ -172,7 +174,7 @@ class SiteTickets:
         return NO_MESSAGE
 
     async def bind(self, ticket: str, site: str, expires_at: int) -> None:
-        """Store that the ticket with this hash is for a site. Raises StoreFailed."""
+        """Store that the ticket with the hash `ticket` is for a site. Raises StoreFailed."""
         async with self._lock:
             others = {name: entry for name, entry in self._tickets.items() if name != site}
             # Cancel the site's previous ticket, and the oldest ones above MAX_PUBLISHED. If those
@@ -209,6 +211,7 @@ class SiteTickets:
                 signer = credentials.signer()
                 reason = f"replaced as {site} by {short(newcomer)}"
                 revocation = signer.revocation(peer, reason, self._overlay.members.get(peer))
+                # `seal` signs it with that key, which needs no chain of certificates.
                 await self._exclude(
                     seal(revocation, credentials.authority_key, signer.network, chain=())
                 )
@@ -223,13 +226,14 @@ class SiteTickets:
     # What all members know.
 
     async def keep(self, certify_own: Callable[[str], Awaitable[None]]) -> None:
-        """Get this peer a certificate for its own site where that is due, and exchange with the
-        other members which sites are invited. Runs until cancelled.
+        """Get this peer a certificate for its own site where that is due, by `certify_own(site)`.
+        Also exchange with the other members which sites are invited. Runs until cancelled.
         """
         retry_s = FIRST_RETRY_S
         retry_at = trio.current_time()
         snapshots = self._catalogue.snapshots
-        # The number of restores from a snapshot. Each restore cancels all tickets.
+        # How often the data directory was set back to a snapshot. That cancels all tickets, so they
+        # are read again.
         restore_count = snapshots.count
         while True:
             site = self._own_site_to_take()
@@ -241,7 +245,7 @@ class SiteTickets:
                     await trio.sleep(LOOK_S)
                     continue
                 except NotRenewed as error:
-                    if retry_s == LOOK_S:
+                    if retry_s == LOOK_S:  # the quick retries have all failed
                         log.warning(NO_SITE, site, error, shell.quote(site))
                     retry_at = trio.current_time() + retry_s
                     retry_s = min(2 * retry_s, LOOK_S)
@@ -256,6 +260,7 @@ class SiteTickets:
     def _own_site_to_take(self) -> str:
         """Return the site for which this peer should now get a certificate, or ''."""
         credentials = self._credentials
+        # Only an issuer (`may_enrol`) takes a site, unless it is a deputy or has a site already.
         if (
             not credentials.may_enrol
             or credentials.deputy_key is not None
@@ -265,6 +270,8 @@ class SiteTickets:
         site = self._free_first_site(credentials.peer_id, self._catalogue.trained())
         if not site or credentials.is_founder:
             return site
+        # Ask the founder only if it is live and does not train; otherwise it would not give the
+        # site.
         non_training = [entry for entry in self._overlay.members.live() if not entry.learner]
         has_such_founder = any(read_chain(entry.chain).role == "founder" for entry in non_training)
         return site if has_such_founder else ""
@@ -287,6 +294,7 @@ class SiteTickets:
         posted = filter(None, (job.posted for job in jobs))
         studies = [offer.job.study for offer in posted if offer.brief()["author"] == leader]
         site = next((study.sites[0] for study in studies if study.sites), "")
+        # A site whose member was revoked (`is_excluded`) is not free either.
         is_taken = sites.members_of(site) or sites.is_excluded(site)
         return "" if is_taken or site in sites.invited or site in self._tickets else site
 
@@ -294,8 +302,8 @@ class SiteTickets:
         """Return the expiry time of each site's ticket, unless the ticket was used or cancelled."""
         if not self._tickets:
             return {}
-        # Read the stored invitations from just before the earliest expiry, so that all these
-        # tickets are included, even expired ones.
+        # Read all stored tickets that expire after `after`. That includes these tickets even if
+        # they have expired, but not if they were cancelled, which sets the stored expiry to 0.
         after = min(expires_at for _, expires_at in self._tickets.values()) - 1
         unused = {
             invitation.hash for invitation, used in self._store.invitations(after) if not used

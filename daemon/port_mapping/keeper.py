@@ -9,8 +9,8 @@ Rules kept here:
 - the router's public address is announced to the other members, and they try it. If they still
   cannot connect, the port is closed again;
 - a router that restarts has forgotten the mapping (RFC 6886, section 3.7; RFC 6887, section 14.1)
-  and may have another address. So the mapping is renewed every minute, which costs no more than
-  asking for its uptime. If a mapping has worked and is then lost, it is soon opened again;
+  and may have another address. So the mapping is renewed every minute. If a mapping has worked and
+  is then lost, it is soon opened again;
 - the port is closed when the daemon ends; a router forgets it after an hour at the latest.
 """
 
@@ -41,7 +41,7 @@ CLOSE_S = 3.0  # the time limit for closing a mapping
 RENEW_S = 60.0
 RENEWALS = 3
 PAUSE_S = 5.0
-ASK_S = 8.0
+ASK_S = 8.0  # how long `PortMapping.ask` waits for the router
 
 
 class PortLost(NotMapped):
@@ -84,15 +84,19 @@ class PortMapping:
 
         `announce` is called whenever `addresses` may have changed, and tells the other members.
         """
-        wait_s = AGAIN_S  # the pause after a try; shorter while a lost mapping is being restored
+        # The pause after a try. It is AGAIN_S, except while a lost mapping is being restored: then
+        # it begins at SOON_S, and doubles back up to AGAIN_S.
+        wait_s = AGAIN_S
         external_port = 0  # that of the last mapping; 0 before the first
         while True:
+            # Step 1: wait until a mapping is needed. A Trio event is cleared by replacing it.
             with trio.move_on_after(CHECK_S):
                 await self._wanted.wait()
             is_needed = self._overlay.is_hidden or self._wanted.is_set()
             if not is_needed or not self._is_allowed():
                 self._wanted = trio.Event()
                 continue
+            # Step 2: open a mapping, and hold it for as long as it works.
             router = default_router()
             # Let `ask` wait for this new try, which may be at another router.
             if self._tried.is_set():
@@ -107,8 +111,8 @@ class PortMapping:
                 self.problem = str(error)
                 log.debug("no port is open on the router: %s", error)
                 wait_s = SOON_S if isinstance(error, PortLost) else min(2 * wait_s, AGAIN_S)
-            # Forget a request of `ask` only when the pause has grown to AGAIN_S. Until then, the
-            # request is a reason for the next try.
+            # Step 3: pause. A request of `ask` stays in force while a lost mapping is being
+            # restored, and is forgotten otherwise.
             if wait_s == AGAIN_S:
                 self._wanted = trio.Event()
             self._tried.set()
@@ -117,7 +121,8 @@ class PortMapping:
 
     async def _hold(self, mapping: Mapping, announce: Callable[[], None]) -> None:
         """Announce a mapping, renew it as long as others can connect through it, and then close it.
-        Raises NotMapped.
+        Returns if the owner no longer allows it. Raises PortLost if a renewal fails or the mapping
+        stops working, and NotMapped if it has never worked.
         """
         try:
             log.info("the router forwards a port to this peer (%s)", mapping.protocol)
@@ -127,7 +132,6 @@ class PortMapping:
             renew_at = _renewal_at(mapping)
             while self._is_allowed():
                 await trio.sleep(CHECK_S)
-                # A mapping that others have used is worth a quick retry (PortLost).
                 has_worked |= self._overlay.is_hidden is False
                 hidden_s = hidden_s + CHECK_S if self._overlay.is_hidden else 0.0
                 if hidden_s >= TRIED_S:
@@ -147,6 +151,7 @@ class PortMapping:
             announce()
 
     def _use(self, mapping: Mapping, announce: Callable[[], None]) -> None:
+        """Make a mapping the current one, and announce it. Raises NotMapped."""
         if not _is_public(mapping.external_host):
             raise NotMapped(f"the router has no public address ({mapping.external_host or 'none'})")
         self.mapping = mapping

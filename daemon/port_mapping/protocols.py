@@ -72,6 +72,8 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
 
     `external_port` is the preferred port at the router; 0 means the same number as `port`.
     """
+    # A request has the form of a mapping. In a new one, the protocol is only a placeholder, and
+    # 0.0.0.0 means any external address.
     wanted = earlier or Mapping("PCP", port, "0.0.0.0", external_port or port, LIFETIME_S)
     protocols = {"PCP": _map_by_pcp, "NAT-PMP": _map_by_natpmp, "UPnP": _map_by_upnp}
     is_silent = False
@@ -80,10 +82,10 @@ async def map_port(port: int, earlier: Mapping | None = None, *, external_port: 
         # NAT-PMP uses the same UDP port as PCP. If PCP got no answer, it would get none either.
         if is_silent and name == "NAT-PMP":
             continue
-        if earlier is None or earlier.protocol == name:
+        if earlier is None or earlier.protocol == name:  # a renewal keeps its protocol
             try:
                 return await map_by_protocol(wanted)
-            # Either way, the next protocol is tried. Only a refusal is a reason to show.
+            # After either error, the next protocol is tried. Only a refusal is shown to the owner.
             except (NotOffered, OSError) as error:
                 is_silent = isinstance(error, NoAnswer)
                 log.debug("%s: %s", name, error)
@@ -114,7 +116,8 @@ async def _map_by_pcp(wanted: Mapping) -> Mapping:
         )
         # Accept an answer with this nonce, or one of another version, as a NAT-PMP router sends.
         answer = await _ask(router, request, lambda data: data[:1] != b"\x02" or nonce in data)
-    # The answer has the request's layout, with the result code in byte 3.
+    # The answer has the same 60 bytes as the request: the version in byte 0, the result code in
+    # byte 3, the lifetime from byte 4, and the external port and address from byte 42.
     if len(answer) != 60 or answer[0] != 2:
         raise NotOffered("the answer is not of this protocol")
     if answer[3] != 0:
@@ -134,7 +137,9 @@ async def _map_by_natpmp(wanted: Mapping) -> Mapping:
         answer = await _ask(router, b"\0\0", lambda data: data[1:2] == b"\x80")
         _check_natpmp(answer, 12)
         host = str(ipaddress.IPv4Address(answer[8:12]))
+        # A deletion must name the external port 0.
         external_port = wanted.external_port if wanted.lifetime_s else 0
+        # The fields: version, opcode, a reserved one, both ports and the lifetime.
         request = struct.pack(">BBHHHI", 0, 2, 0, wanted.port, external_port, wanted.lifetime_s)
         answer = await _ask(router, request, lambda data: data[1:2] == b"\x82")
         _check_natpmp(answer, 16)
@@ -159,13 +164,13 @@ async def _map_by_upnp(wanted: Mapping) -> Mapping:
         raise NotOffered("the package miniupnpc is not installed") from None
 
     def map_in_thread() -> Mapping:
-        if wanted.client is not None:
+        if wanted.client is not None:  # a renewal or a deletion, at the router that is known
             try:
                 return _forward(wanted.client, wanted)
             except NotMapped:
-                if not wanted.lifetime_s:
+                if not wanted.lifetime_s:  # a failed deletion is not tried again
                     raise
-        # Search for the router again, because it may listen elsewhere after a restart.
+        # Search for the router. A known one may listen elsewhere after a restart.
         return _forward(_find_upnp_router(miniupnpc.UPnP()), wanted)
 
     return await trio.to_thread.run_sync(map_in_thread, abandon_on_cancel=True)
@@ -177,6 +182,8 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
     """
     port = wanted.external_port
     try:
+        # What the router forwards this port to: host, port, description, whether that is enabled,
+        # and the remaining lease in seconds, where 0 means for ever.
         existing = client.getspecificportmapping(port, "TCP") or ("", 0, "", False, 0)
         existing_host, existing_port, *_ = existing
         is_ours = existing_host == client.lanaddr and existing_port == wanted.port
@@ -185,7 +192,7 @@ def _forward(client: Any, wanted: Mapping) -> Mapping:
                 client.deleteportmapping(port, "TCP")
             return wanted
         host = client.externalipaddress()
-        # `existing[4]` is the remaining lease in seconds, where 0 means for ever.
+        # Keep this peer's existing mapping until half of its lease is over.
         if not is_ours or 0 < existing[4] < wanted.lifetime_s / 2:
             port = _add_port(client, wanted)
     except Exception as error:  # miniupnpc raises plain exceptions
@@ -199,6 +206,7 @@ def _add_port(client: Any, wanted: Mapping) -> int:
     """
     ports = [wanted.external_port, *random.sample(FREE_PORTS, OTHER_PORTS)]
     lifetime_s = wanted.lifetime_s
+    # The host and port here, a description, and the remote host that may connect ('' for any).
     destination = (client.lanaddr, wanted.port, NAME, "")
     while True:
         try:
@@ -231,7 +239,7 @@ async def _ask(router: Any, request: bytes, is_answer: Any) -> bytes:
         await router.send(request)
         with trio.move_on_after(timeout_s):
             while True:
-                data: bytes = await router.recv(1100)
+                data: bytes = await router.recv(1100)  # the largest message of PCP
                 if is_answer(data):
                     return data
     raise NoAnswer("no answer")

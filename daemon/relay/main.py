@@ -6,8 +6,8 @@ the relay to its network. Then the relay serves that network.
 Rules kept here:
 - a relay without a valid certificate shows a code (`overlay.links.adoption`): at its first start,
   after its removal, and when its certificate has expired;
-- each code has a new key, in the folder `candidate`. The code becomes invalid when that folder is
-  deleted;
+- the relay joins each network with a new key, which waits in the folder `candidate`. The code is
+  derived from that key, so it is valid until that folder is deleted;
 - the former network is forgotten only when a code is used. A certificate may merely seem expired,
   because the clock is wrong;
 - the data directory holds keys, certificates, the member table and revocations, and nothing else.
@@ -113,6 +113,7 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
     with own_directory(folder), ExitStack() as stack:
         try:
             credentials = Credentials(folder)
+            # `chain` is empty without a certificate, and `certified` is what the certificate says.
             if credentials.chain and not credentials.certified.is_relay:
                 # Check this before the store is opened, because opening may convert its format.
                 raise not_a_relay
@@ -122,7 +123,7 @@ async def serve_networks(options: RelayOptions, ready: Callable[[Listening], Non
             while True:
                 if _needs_code(store, credentials):
                     await _wait_for_network(options, store, credentials, ready)
-                remove_tree(folder / "candidate", ignore_errors=True)
+                remove_tree(folder / "candidate", ignore_errors=True)  # the code is used up
                 await _serve_network(options, store, credentials, ready)
         except OSError as error:
             reason = explain_listen_error(error, options.listen, "--listen")
@@ -158,7 +159,8 @@ async def _wait_for_network(
     make_private_folder(folder)
     new_identity = Credentials(folder)
     if not new_identity.chain:
-        new_identity.found()  # make a self-signed certificate, because TLS needs some certificate
+        # TLS needs some certificate. Founding a network of its own gives the key a self-signed one.
+        new_identity.found()
     # The secret is derived from the key, so that a restart shows the same code.
     key_digest = hashlib.sha256(b"gossipd relay code" + to_pem(new_identity.key)).digest()
     secret = key_digest[:SECRET_BYTES]
@@ -194,7 +196,8 @@ async def _serve_network(
     signer = credentials.signer()
     keeper = MemberKeeper(store)
     transport = Tls(Tcp(), credentials.contexts())
-    # The incarnation must rise with each start.
+    # The incarnation must rise with each start. With a random step, two relays with copies of one
+    # data directory notice each other.
     incarnation = int(store.get("incarnation", "0")) + 1 + secrets.randbelow(MAX_INCARNATION_STEP)
     given_name = options.name or store.get("name")
     store.put({"incarnation": str(incarnation), "name": given_name})
@@ -223,7 +226,8 @@ async def _serve_network(
         overlay.describe_me(addresses=addresses)
         ready(Listening(overlay.my_id, overlay.address, addresses, network=overlay.network_id))
         async with open_unwrapping_nursery() as nursery:
-            nursery.start_soon(keep_certificate, node)
+            nursery.start_soon(keep_certificate, node)  # renews it
+            # `needs_ticket` is true once this relay is revoked or its certificate has expired.
             while not needs_ticket(credentials, is_revoked=node.is_revoked(overlay.my_id)):
                 await keeper.save(overlay.table, overlay.network_id)
                 await trio.sleep(SAVE_MEMBERS_S)
@@ -244,6 +248,7 @@ def _listen_address(options: RelayOptions, store: Store) -> str:
 
 
 def _announced(options: RelayOptions, store: Store, listens: str) -> tuple[str, ...]:
-    """Remember the port, and return the addresses that others should dial."""
+    """Store the port of the address `listens` for the next start, and return the addresses that
+    others should dial."""
     store.put({"port": str(split_address(listens)[1])})
     return (options.advertise or announced_addresses(listens))[:MAX_OWN_ADDRESSES]

@@ -73,21 +73,23 @@ async def keep_history(job: LocalJob, application: Application) -> None:
             progress = job.local.progress
             now = trio.current_time()
             is_due = event.kind.startswith("train.") and now - looked_at >= LOOK_S
-            is_result = event.kind == "site.results"
+            is_result = event.kind == "site.results"  # a study's site has shown its metrics
             if not progress.run or not (is_due or is_result or event.kind in RECORDED_EVENTS):
                 continue
             if progress.run != run:
                 run = progress.run
-                # No await, so that no other run begins before the event is noted.
+                # Read this without an await, so that no other run begins before the event is noted.
                 history = stored_history(job.local.store, run)
             text_before = json.dumps(history)
             looked_at = now
             _note_own_state(history, job)
             _note_members(history, job)
+            # The metrics that a study's sites show each other, and those of all sites together.
             sites, total = application.site_figures(job)
             history |= {"sites": sites, "total": total}
-            # Events arrive late, and `progress.run` may be the next run by now. A run always ends
-            # with a ready learner, so an end without one is taken for that of the previous run.
+            # Do not enter a run's end into the next run's history. Events arrive late, so
+            # `progress.run` may be the next run by now. That is assumed if no learner has loaded
+            # the run (`is_ready`), because such a run cannot have ended.
             is_of_earlier_run = event.kind in ENDS and not progress.is_ready
             if event.kind in RECORDED_EVENTS and not is_of_earlier_run:
                 _note_event(history, event, job)
@@ -104,7 +106,8 @@ def stored_history(store: JobStore, run: str) -> RunHistory:
 
 
 def read_history(store: JobStore, run: str) -> RunHistory:
-    """Read a run's history for the control API, without the internal `mark` of its events."""
+    """Read a run's history for the control API, without the internal `mark` of its events. `last`,
+    the metrics of the last model, comes from the run's `Outcome` if it has one."""
     history = stored_history(store, run)
     if (outcome := outcome_of(store, run)) is not None:
         history["last"] = cast("ModelFigures", outcome.last) or None
@@ -125,17 +128,18 @@ def _note_own_state(history: RunHistory, job: LocalJob) -> None:
     """Describe this peer's model, data and results in the history."""
     progress = job.local.progress
     history.setdefault("began_at", time.time())
-    if progress.is_ready:
+    if progress.is_ready:  # a learner has loaded the run
         history["model"] = progress.model.layout_text
-        # The number of records follows the data only while rounds are left. Data that are loaded
-        # after the end have not trained the model.
+        # Update the number of records only while rounds are left, because data that are loaded
+        # after the end have not trained the model. At other times, set it only if it is missing.
         if progress.state is State.TRAINING and progress.position.round < progress.position.rounds:
             history["records"] = progress.data.samples
         history.setdefault("records", progress.data.samples)
-        history["part"] = None if progress.part is None else progress.part + 1
+        history["part"] = None if progress.part is None else progress.part + 1  # counted from 1
         # While rounds go on, the last model changes too often to be written down.
         last = None if progress.state is State.TRAINING else progress.results.last
         history |= {"best": progress.results.best, "last": last}
+        # Why no best model is chosen, and why early stopping is off; '' if that is not so.
         history |= {
             "not_chosen": progress.results.not_chosen,
             "patience_off": progress.ending.patience_off,
@@ -163,7 +167,7 @@ def _note_members(history: RunHistory, job: LocalJob) -> None:
     local = job.local
     members = history["members"]
     run = local.progress.run
-    left_out = job.left_out.members()
+    left_out = job.left_out.members()  # by member: why it does not train
     states = {peer: state for peer, state in local.view.states().items() if state.run == run}
     for peer in (states | left_out).keys() - {job.local.overlay.my_id}:
         if peer not in members and len(members) >= MAX_MEMBERS:
@@ -179,6 +183,7 @@ def _note_event(history: RunHistory, event: Event, job: LocalJob) -> None:
     """Add an event to the history, or count it if an equal event is there."""
     data = {key: value for key, value in event.data.items() if value not in (None, "", [])}
     if peer := data.get("peer"):
+        # Prefer the name of the member's site, even if the member was revoked since.
         data["name"] = job.local.sites.ever_of(peer) or data.get("name") or job.local.name_of(peer)
     mark = [event.kind, *(data.get(key) for key in DISTINGUISHING_KEYS)]
     events = _stored_events(history)

@@ -1,8 +1,12 @@
 """Describes the runs of a job's scripts, so that the owner can compare them in a table.
 
 A row of the table is one run, with its versions from the oldest to the newest. It has several if it
-was interrupted and submitted again. A string that is named `run` is a version's id. A run's
-`owners` are the members that trained it, or were expected to.
+was interrupted and submitted again. A run's `owners` are the members that trained it, or were
+expected to.
+
+A string that is named `run`, such as `posted.run`, is a version's id. The exception is the setting
+`experiment.run`, which is the name that a script gives its run. `experiment.number` is 0 for a run
+outside of an experiment.
 
 The descriptions come from the table of runs (`daemon.job.state.run_table`). No checkpoint is opened
 and no job is checked, so that hundreds of runs take milliseconds.
@@ -57,11 +61,12 @@ MAX_MERGES = 10_000  # a finished run gets one more stored merge each time it is
 
 class _Settings(dict[str, Any]):
     """The settings of a stored job, by dotted keys. To save memory, only the values that differ
-    from the defaults are stored.
+    from the defaults are stored. Any other key gives its default.
     """
 
     def __init__(self, job_text: str) -> None:
         settings = flat(json.loads(job_text or "{}"))
+        # The dict is still empty here, so `self[key]` is the default.
         super().__init__({key: value for key, value in settings.items() if value != self[key]})
 
     def __missing__(self, key: str) -> Any:
@@ -70,8 +75,8 @@ class _Settings(dict[str, Any]):
 
 @dataclass(frozen=True, slots=True)
 class _Run:
-    """A run with all that is stored about it. `number` is its row in the table; None if it has not
-    trained here yet.
+    """A run with all that is stored about it. `row` is the number of its row in the table; None if
+    it has not trained here yet.
     """
 
     number: int | None
@@ -135,7 +140,7 @@ def names_by_version(store: JobStore) -> dict[str, tuple[int, str]]:
 def versions_of_experiment(store: JobStore, number: int) -> set[str]:
     """Return the versions that have trained the experiment with this `experiment.number`."""
     versions: set[str] = set()
-    for row in read_rows(store) if number else ():
+    for row in read_rows(store) if number else ():  # 0 is no experiment
         if _Settings(store.get(job_key(row.versions[-1])))["experiment.number"] == number:
             versions.update(row.versions)
     return versions
@@ -164,7 +169,8 @@ def rounds_of(
 def _merges_after_end(store: JobStore, run: str, outcome: Outcome | None) -> list[dict[str, Any]]:
     """Return the stored merges that came after the run's end, which are not part of its result.
 
-    Peers that start a finished run again repeat its merge, perhaps with another evaluation.
+    A merge is stored like a round, with the key "merged". Peers that start a finished run again
+    repeat its merge, perhaps with another evaluation.
     """
     if outcome is None:
         return []
@@ -178,7 +184,7 @@ def _read_runs(store: Readable, posted: PostedJob) -> list[_Run]:
     rows = read_rows(store)
     runs = []
     current = row_of(rows, posted.run)
-    begun = last_row_like(rows, posted.job)
+    begun = last_row_like(rows, posted.job)  # the newest row with the same [experiment]
     if current is None and begun is not None and read_outcome(store, begun) is None:
         current = begun  # the current version will continue that unfinished run
         current.versions.append(posted.run)
@@ -223,7 +229,7 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
     folder = checkpoint_dir(job.config.data_dir, version)
     entry: DescribedRun = {
         "run": version,
-        "number": int(version.partition("-")[0]),
+        "number": int(version.partition("-")[0]),  # the version's number
         "at": None,
         "is_current": is_current,
         "is_finished": outcome is not None,
@@ -251,7 +257,8 @@ def _describe(job: LocalJob, run: _Run, *, is_current: bool) -> DescribedRun:
     if outcome is not None:
         _add_outcome(entry, outcome, me=job.local.overlay.my_id)
         return entry
-    # The run has not finished. Show the last stored round of its newest version that has one.
+    # The run has not finished, so show its last stored round. `limit=1` gives a version's newest
+    # round, and later versions overwrite earlier ones.
     for trained_version in run.versions:
         for stored in job.local.store.rounds(trained_version, since=0, limit=1):
             entry["at"] = stored["at"]
@@ -277,6 +284,7 @@ def _add_outcome(entry: DescribedRun, outcome: Outcome, *, me: str) -> None:
     entry["owners"] = _describe_owners(outcome, me=me)
     entry["is_complete"] = outcome.is_complete
     entry["missing"] = outcome.absences
+    # The last round to which all owners contributed. Its model is kept beside the checkpoints.
     if entry["has_model"]:
         entry["last_complete_round"] = outcome.last_complete_round
     entry["mean_metrics"] = _mean_metrics(entry["owners"])
@@ -363,13 +371,13 @@ def _earlier_outcome(store: JobStore, run: str, last_round: int) -> Outcome | No
     ends = [event for event in history["events"] if event["kind"] in ENDS]
     if not ends:
         return None
-    newest: dict[str, float] = {}
+    newest: dict[str, float] = {}  # each metric's newest value in the last stored rounds
     was_evaluated = False
     for stored in store.rounds(run, since=0, limit=REMEMBERED_ROUNDS):
         result = RoundResult.from_json(stored)
         newest |= newest_metrics(result)
         was_evaluated |= has_evaluation(result)
-    last = dict(history.get("last") or {})
+    last = dict(history.get("last") or {})  # the evaluation of the final model, if there was one
     return Outcome(
         at=ends[0]["at"],
         round=last_round,

@@ -2,7 +2,7 @@
 
 The learner may be busy with another job, or not run at all, and the daemon does not import PyTorch.
 So a checkpoint is read in a separate child process (`learner.saved_model`), which gets a `Question`
-and returns its answer. Only one such process runs at a time.
+and returns its answer. Each job runs one such process at a time.
 
 Code that a job brings runs in a sandbox, and only as far as the owner allows. The code of the run
 that the owner has submitted (`board.own_run`) is trusted.
@@ -36,13 +36,14 @@ from learner.questions import Answer, Question, SavedModel, ScriptFolder
 from learner.sandbox.confinement import Reach, unconfined_refusal
 from learner.schema import SchemaError
 
-# How long to wait for a job's description of its data columns, if that is not stored here. After
-# that, the job is used without it.
+# How long to wait for a neighbour to send a job's columns and code, if they are not stored here.
+# After that, the job is used without them.
 COLUMNS_S = 5.0
 
 
 class StoredRuns:
-    """The stored runs of one `LocalJob`. A run's *job* is its own version of the settings."""
+    """The stored runs of one `LocalJob`, which is `self._job`. A `Job` is the settings of one
+    run."""
 
     def __init__(self, job: LocalJob) -> None:
         self._job = job
@@ -83,8 +84,8 @@ class StoredRuns:
         """
         if await self._store.in_thread(self._store.get, job_key(run)):
             return
-        if run not in await self._store.in_thread(self._store.runs):
-            await self.named(run)
+        if run not in await self._store.in_thread(self._store.runs):  # the runs with metrics
+            await self.named(run)  # raises without checkpoints
 
     async def newest(self, run: str) -> Path:
         """The newest checkpoint of a run. Raises RpcError (unknown_run)."""
@@ -119,6 +120,8 @@ class StoredRuns:
         """Evaluate a run's model on this peer's held-out data. Raises RpcError."""
         board = self._job.board
         job = self._job_of(saved)
+        # The code on this machine that the job imports, as `package.module:name`. Code that the job
+        # *brings* is part of the job instead.
         code = [name for name in job.local_names(own_data=True) if is_code_reference(name)]
         # An API client with only read access must not be able to start code that the owner no
         # longer allows.
@@ -133,7 +136,8 @@ class StoredRuns:
                 ' set learner.code = "ask"'
             )
         evaluation = await self._evaluate_or_export(saved)
-        # The tally has a digest of the data on which the run has trained.
+        # Check whether the data have changed since the training. `fingerprint` identifies the data
+        # that were just read, and the tally has a digest of those that trained the run.
         store = self._job.local.store
         fingerprint = evaluation.pop("fingerprint")
         tally = read_tally(store, saved.run)
@@ -158,18 +162,20 @@ class StoredRuns:
         config = self._job.config
         job = self._job_of(saved)
         board = self._job.board
+        # Empty unless this system has no sandbox, and the owner does not allow code without one.
         refusal = unconfined_refusal(board.limits.code, board.limits.file)
         if saved.run != board.own_run and job.brings_code and refusal:
             raise refused(refusal.prefixed(f"run {saved.run} brings code, and "))
         # A job may have only hashes of its columns and code. Get their contents, from a neighbour
-        # if they are not stored here.
+        # if they are not stored here. The callback would show why that takes long.
         with trio.move_on_after(COLUMNS_S):
             try:
                 job = await self._job.attachments.whole(job, lambda reason: None)
             except SchemaError as error:
                 raise RpcError(Code.LEARNER_FAILED, str(error), cause="job") from None
         # The preparation must have the same version as during training. If that version is unknown
-        # (0), the child process gets an error text that asks the owner to name it.
+        # (0) and matters for the data, the child process fails with `unknown_preparation`, which
+        # asks the owner to name it.
         version = await self._store.in_thread(preparation.of_saved_run, self._store, saved)
         job = job.prepared_by(version)
         question = SavedModel(
@@ -179,7 +185,7 @@ class StoredRuns:
             unknown_preparation="" if version else str(preparation.question(saved.run)),
             source=config.data.source,
             data_dir=str(config.datasets),
-            own=config.own_table(job.name),
+            own=config.own_table(job.name),  # the owner's settings for reading a table
             bases=str(config.bases_dir),
         )
         sandbox = reach_of(config, job, saved.folder)  # None if the process runs unconfined
@@ -188,7 +194,7 @@ class StoredRuns:
     async def _ask_child(self, question: Question[Answer], reach: Reach | None) -> Answer:
         """Answer a question in a child process. Another job may be training, so the process has a
         learner's low priority. Raises RpcError."""
-        async with self._job.checkpoint_reader:
+        async with self._job.checkpoint_reader:  # a lock
             try:
                 return await ask(question, reach=reach, nice=self._job.config.learner.nice)
             except ProgramFailed as error:

@@ -37,7 +37,7 @@ log = logging.getLogger("gossipd")
 
 FILE = "audit.jsonl"
 HEAD = "audit.head"
-# A key in the details of an entry that was written while HEAD was missing.
+# A key in the details of an entry that was added to a log whose HEAD was missing.
 NO_HEAD = "head_was_missing"
 VERSION = 1
 KEYS = {"version", "number", "time", "who", "action", "job", "details", "previous", "hash"}
@@ -59,6 +59,7 @@ def user(uid: int | None = None) -> str:
 def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str, Any]) -> int:
     """Add an entry, and return its number. Raises OSError."""
     with open(_open_for_writing(data_dir / FILE), "r+b") as file, locked(file.fileno()):
+        # Find the previous entry: the one that HEAD names, unless the log has a later one.
         file.seek(max(0, file.seek(0, os.SEEK_END) - TAIL_BYTES))
         *lines, unfinished_line = file.read().split(b"\n")
         number, previous_hash = _read_head(data_dir)
@@ -79,12 +80,12 @@ def append(data_dir: Path, who: str, action: str, job: str, details: Mapping[str
             "previous": previous_hash,
         }
         entry["hash"] = _hash(entry)
-        # Remove a half-written entry: its action has not taken place.
+        # Remove an entry that a crash has left half written. Its `append` has never returned.
         file.truncate(file.seek(-len(unfinished_line), os.SEEK_END))
         file.write(json.dumps(entry).encode() + b"\n")
         file.flush()
         sync_file(file.fileno())
-        # Overwrite HEAD in place, which works even on a full disk.
+        # Overwrite HEAD in place, with a text of fixed length. That works even on a full disk.
         with open(_open_for_writing(data_dir / HEAD), "r+b") as head:
             head.write(f"{number + 1:12} {entry['hash']}\n".encode())
             head.truncate()
@@ -108,10 +109,12 @@ def append_if_changed(
 
 
 def about_run(data_dir: Path, run: str) -> list[Entry]:
-    """Return the entries about a run, without checking their hashes. Raises OSError."""
+    """Return the entries about a run, without checking their hashes. Their field `job` is the job's
+    name, a space, and the run's. Raises OSError."""
     entries = []
     with contextlib.suppress(FileNotFoundError), (data_dir / FILE).open("rb") as file:
         for line in file:
+            # Parse only complete lines that mention the run, to save time.
             entry = _parse_entry(line) if run.encode() in line and line.endswith(b"\n") else None
             if entry is not None and str(entry["job"]).endswith(f" {run}"):
                 entries.append(entry)
@@ -135,7 +138,7 @@ def read(data_dir: Path) -> tuple[list[Entry], list[str]]:
     """
     try:
         with (data_dir / FILE).open("rb") as file, locked(file.fileno(), shared=True):
-            lines = file.read().split(b"\n")[:-1]
+            lines = file.read().split(b"\n")[:-1]  # without a half-written last line
             head = _read_head(data_dir)
     except FileNotFoundError:
         lines = []
@@ -179,6 +182,7 @@ def _read_head(data_dir: Path) -> tuple[int, str]:
 
 
 def _parse_entry(line: bytes) -> Entry | None:
+    """Parse a line; None unless it is a JSON object with all KEYS."""
     with contextlib.suppress(ValueError, RecursionError):
         match json.loads(line):
             case {"number": int(), "hash": str(), "details": dict()} as entry if {*entry} >= KEYS:

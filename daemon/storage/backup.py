@@ -3,7 +3,7 @@
 Rules kept here:
 - a copy can be made while the daemon runs: the database is copied by SQLite, and checkpoints never
   change once they have their name;
-- a copy has this peer's private key, so only its owner can read the file;
+- a copy has this peer's private key, so the file is made readable only for its owner;
 - a copy has none of the owner's records, and no hash from which a record can be guessed, except for
   the fingerprints of whole tables that releases up to 0.5.0 have stored
   (docs/operation/upgrading.md);
@@ -12,7 +12,8 @@ Rules kept here:
 - nothing is unpacked before the sizes and names of all files are checked;
 - a copy from one system is unpacked on any other;
 - a copy lacks the decisions that were made after it, such as a withdrawn approval. So its database
-  is put in place only after `stale_state` has dropped whatever may be outdated.
+  is put in place only after `distrust` has dropped whatever may be outdated. For the same reason, a
+  copy has no SECRET_FILES, such as tokens that may be revoked by now.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ log = logging.getLogger("gossipd")
 
 # Not copied: locks, logs, data sets that can be downloaded again, and the features that a
 # pretrained model has computed. Features are as private as their records, and may be larger than
-# all the rest.
+# all the rest. The database's own files are left out too, because `_add_database` adds it.
 LOCKS = ("lock", "run.lock", "run.daemon.lock")
 LEFT_OUT = (*LOCKS, "*.log", "*.log.1", "datasets/*", "features/*", f"{DATABASE}*", "*.part")
 CACHES = ("studies.json",)  # not copied: what `gossipctl studies` has read of a stopped directory
@@ -115,6 +116,7 @@ def _add_database(tar: tarfile.TarFile, path: Path) -> None:
                 contextlib.closing(sqlite3.connect(copy)) as target,
             ):
                 source.backup(target)
+            # Delete the digests of the owner's records from the copy, without a trace.
             record_hashes.rewrite(copy, record_hashes.delete_digests)
         except sqlite3.Error as error:
             raise BackupFailed(f"cannot copy {path}: {error}") from None
@@ -126,6 +128,7 @@ class _LimitedTarInfo(tarfile.TarInfo):
 
     def _proc_member(self, tar: tarfile.TarFile) -> tarfile.TarInfo:  # tarfile's hook for this
         """Refuse a header that is too large, before tarfile reads it into memory."""
+        # Long names and attributes are stored as entries that are no regular files.
         if not self.isreg() and self.size > MAX_HEADER_BYTES:
             limit = amount(MAX_HEADER_BYTES)
             raise tarfile.TarError(f"a header has {amount(self.size)}, and the limit is {limit}")
@@ -145,8 +148,9 @@ def restore(file: Path, data_dir: Path) -> Restored:
             entries = dict(_local_names(tar, file))
             if DATABASE not in entries:
                 raise BackupFailed(f"{file} is no copy of a data directory")
-            # Unpack the database first. An interrupted restore must not leave a private key without
-            # the database that marks it as restored.
+            # Unpack the database first. Otherwise an interrupted restore could leave only the
+            # private key. A daemon would then start with a new database, and not know that it was
+            # restored.
             restored = _unpack_database(tar, entries.pop(DATABASE), data_dir / DATABASE)
             for name, entry in entries.items():
                 # Earlier releases have put some of these files into their copies.
@@ -163,7 +167,7 @@ def _unpack_database(tar: tarfile.TarFile, entry: tarfile.TarInfo, path: Path) -
     unfinished = path.with_name(f"{path.name}.part")
     _unpack(tar, entry, unfinished)
     with contextlib.closing(sqlite3.connect(unfinished)) as db, db:
-        distrusted = distrust(db, (*TABLES, FILES))
+        distrusted = distrust(db, (*TABLES, FILES))  # all tables and all other files are stale
         # Only a relay stores its network's profile (the time constants of failure detection).
         is_relay = db.execute("SELECT 1 FROM meta WHERE key = 'profile'").fetchone() is not None
     replace(unfinished, path)
@@ -207,6 +211,7 @@ def _local_names(tar: tarfile.TarFile, file: Path) -> list[tuple[str, tarfile.Ta
         is_absolute = path.is_absolute() or Path(entry.name).is_absolute()
         if not entry.isreg() or is_absolute or ".." in path.parts:
             raise tarfile.TarError(f"{entry.name!r} is a link, a device or outside the directory")
+        # Change each part of the path that is no valid file name on this system.
         name = "/".join(
             part if names.is_name(part) else names.portable(part) for part in path.parts
         )

@@ -27,8 +27,8 @@ T = TypeVar("T")
 
 # The size limit of the write-ahead log. SQLite moves the log into the database every 4 MB.
 WAL_BYTES = 8_000_000
-# Writes have to succeed for this long before the database counts as working again: on a nearly full
-# disk, each attempt to save a model takes the last space for a moment.
+# Writes have to succeed for this long before the database is reported as working again. On a nearly
+# full disk, they fail only now and then: whenever a checkpoint takes the last space for a moment.
 QUIET_S = 60.0
 
 
@@ -142,8 +142,8 @@ class Database:
         """Report events about the database: a rescue, the first failed write, and that writes work
         again.
 
-        A background task calls this regularly, so each change is reported once, whichever task has
-        written.
+        `report` takes an event's kind and data. A background task calls this regularly. So the
+        tasks that write need not report their failures, and each change is reported once.
         """
         now = trio.current_time()
         failure = self._failure
@@ -159,17 +159,18 @@ class Database:
             report("store.recovered", {"reason": "the database can be written again"})
 
     def _open(self) -> sqlite3.Connection:
-        complete_rescue(self._path)
+        complete_rescue(self._path)  # in case a crash has interrupted one
         if self._path.exists() and not is_intact(self._path):
             self._rescue()
         db = sqlite3.connect(self._path, isolation_level=None, check_same_thread=False)
+        # A damaged text must not make a whole query fail.
         db.text_factory = lambda raw: raw.decode(errors="replace")
         db.execute("PRAGMA busy_timeout = 2000")
         # On macOS, a plain fsync does not reach the disk. Other systems ignore this setting.
         db.execute("PRAGMA fullfsync = ON")
         db.execute("PRAGMA journal_mode = WAL")
         db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES}")
-        if not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
+        if not db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:  # a new database
             db.execute(f"PRAGMA user_version = {self._new_version:d}")
         db.executescript(self._schema)
         return db
@@ -192,7 +193,8 @@ class Database:
             return call()
 
     def _explained(self, error: sqlite3.Error) -> StoreFailed:
-        # On a full disk, SQLite also fails to enlarge its shared memory, with an "I/O error".
+        """Convert the error of a write to StoreFull if the disk is full, or else to StoreFailed."""
+        # A full disk can also show as an "I/O error", when SQLite cannot enlarge its -shm file.
         free = shutil.disk_usage(self._path.parent).free
         if "full" in str(error) or ("disk I/O" in str(error) and free < WAL_BYTES):
             return StoreFull(f"no space left for the database: {error}")

@@ -10,9 +10,10 @@ Rules kept here:
 - going back loses nothing either: the converted data become such a copy themselves;
 - if going back is killed, the directory has the data of one of the two versions, and the same
   command completes the rest;
-- like a backup, the copy's database lacks later decisions, so `stale_state` drops whatever may be
-  outdated;
-- key files are not copied. All versions read them, and an earlier key may be revoked by now.
+- the copy's database lacks the owner's later decisions, such as a withdrawn approval. So going back
+  drops whatever may be outdated (`stale_state.distrust`);
+- key files are not copied: their format is the same in all versions, and an earlier key may be
+  revoked by now.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ _NAME = re.compile(rf"{re.escape(DATABASE)}\.version-(\d+)")
 
 @dataclass(frozen=True, slots=True)
 class WentBack:
-    """The result of returning to a copy. `distrusted` is from `stale_state.distrust`."""
+    """The result of returning to a copy. `distrusted` has a sentence for the owner about each kind
+    of state that was dropped."""
 
     distrusted: dict[str, str]
 
@@ -95,7 +97,7 @@ def go_back(data_dir: Path) -> WentBack | None:
     there is no such copy. Raises OSError or sqlite3.Error.
     """
     database = data_dir / DATABASE
-    # The copy is first renamed to this, so that an interrupted call continues with the same copy.
+    # Step 1: rename the copy to `chosen`, so that an interrupted call continues with the same copy.
     chosen = data_dir / f"{DATABASE}.chosen"
     version = data_version(database)
     if not chosen.exists():
@@ -104,14 +106,13 @@ def go_back(data_dir: Path) -> WentBack | None:
             return None
         files.replace(older[0].folder, chosen)
     distrusted = {}
-    # The copy's database is removed when all work is done, and before the copy's other files. So if
-    # it is gone, an interrupted call has left only these files to delete.
+    # If the copy's database is gone, an interrupted call has done everything up to step 4.
     if (chosen / DATABASE).exists():
-        # Keep the converted data, unless an interrupted call has replaced them already.
+        # Step 2: keep the converted data as a copy, unless an interrupted call has replaced them.
         if data_version(chosen / DATABASE) < version:
             keep(data_dir, version)
-        # Add the copy's checkpoints, switch to its database, and only then delete the others. So
-        # the database in use has its checkpoints at every moment.
+        # Step 3: add the copy's checkpoints, switch to its database, and only then delete the other
+        # checkpoints. So the database in use has its checkpoints at every moment.
         for relative_path in _checkpoint_folders(chosen):
             _link_tree(chosen / relative_path, data_dir / relative_path)
         distrusted = _replace_database(database, chosen / DATABASE)
@@ -121,6 +122,7 @@ def go_back(data_dir: Path) -> WentBack | None:
         covered = _checkpoint_folders(data_dir) if covers_added_jobs else [Path(CHECKPOINTS)]
         for relative_path in covered:
             _delete_others(data_dir / relative_path, chosen / relative_path)
+        # Step 4: delete the copy, its database first.
         files.remove(chosen / DATABASE)
     files.remove_tree(chosen)
     return WentBack(distrusted)
@@ -143,7 +145,8 @@ def _replace_database(database: Path, earlier: Path) -> dict[str, str]:
     shutil.copyfile(earlier, unfinished)
     with closing(sqlite3.connect(unfinished)) as db, db:
         distrusted = distrust(db, TABLES)
-    for suffix in ("-wal", "-shm"):  # these can go: `keep` has saved all their content
+    # The old write-ahead log must not be applied to the new file. `keep` has saved its content.
+    for suffix in ("-wal", "-shm"):
         files.remove(Path(f"{database}{suffix}"))
     files.replace(unfinished, database)
     files.sync_folder(database.parent)

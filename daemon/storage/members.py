@@ -2,11 +2,11 @@
 
 Rules kept here:
 - only changes are written, so an idle daemon does not touch the disk;
-- a member whose certificate is not valid by this machine's clock counts as a former member, but its
-  row stays: the clock may be wrong, as before NTP has set it. It is still dialled, because another
-  issuer may have renewed its certificate;
-- other former members are stored apart, with the time at which their absence began. Their
-  signatures are not checked again, because there may be thousands;
+- former members are stored apart from the members, with the time at which their absence began.
+  Their signatures are not checked again, because there may be thousands;
+- a stored member whose certificate is not valid by this machine's clock is loaded as a former
+  member. So it is still dialled, in case its certificate was renewed. Its row stays among the
+  members, because the clock may be wrong, as before NTP has set it;
 - a row that cannot be read is skipped, and is never fatal.
 """
 
@@ -85,7 +85,7 @@ class MemberKeeper:
     async def remember_revocations(
         self, revocations: Iterable[Revocation], ended: Iterable[str] = ()
     ) -> None:
-        """Store revocations, and delete the revocations with the keys in `ended`. Call this before
+        """Store revocations, and delete those whose `_key` is in `ended`. Call this before
         other members hear of a revocation. Raises StoreFailed.
         """
         by_key = {_key(r): r for r in revocations}
@@ -96,7 +96,7 @@ class MemberKeeper:
         self._saved_revocations = remaining | by_key
 
     def remembered(self, signer: Signer | None) -> list[Member]:
-        """Return the stored members whose entries `signer` accepts now.
+        """Return the stored members whose entries `signer` accepts now; all if it is None.
 
         Call this before `former` and `returned`, which deal with the members whose certificates are
         not valid now.
@@ -121,12 +121,13 @@ class MemberKeeper:
                 absent_s = max(0.0, now - row.pop("absent_since"))
                 member = _member(row)
                 if member.entry.chain:
-                    read_chain(member.entry.chain)
+                    read_chain(member.entry.chain)  # raises if the certificates are damaged
                 former.append(Absent(member, absent_s))
             except (KeyError, TypeError, ValueError, BadCertificate) as error:
                 log.warning("a former member cannot be read: %s", error)
         self._saved_former = {member.entry.peer_id: member for member, _ in former}
-        # These count as absent for FORGET_S, the time after which the table drops a member.
+        # Add those without a valid certificate, unless they are revoked. They count as dead or left
+        # since FORGET_S, the time after which the table makes a member a former member.
         for invalid in self._not_valid_now.values():
             entry = invalid.member.entry
             state = invalid.member.state
@@ -155,7 +156,7 @@ class MemberKeeper:
         """
         entry = member.entry
         try:
-            if signer.knows(entry):
+            if signer.knows(entry):  # False if the certificate has expired or is not valid yet
                 return True
         except Forged as error:
             log.warning("a remembered member is left out: %s", error)
@@ -208,6 +209,7 @@ class MemberKeeper:
             await self.remember_revocations(new, ended)
 
     async def _save_former(self, table: Membership) -> None:
+        # `absent.since` is in Trio's time, which means nothing after a restart.
         unix_offset_s = time.time() - trio.current_time()
         former = {absent.member.entry.peer_id: absent for absent in table.former}
         for peer in self._not_valid_now:  # these keep their rows in the SQL table `members`
@@ -224,8 +226,8 @@ class MemberKeeper:
 
 
 def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]]:
-    """Return two lists: the stored revocations, and the old revocations by issuers in the format of
-    protocol version 6.
+    """Return two lists of stored revocations: those that count, and those that issuers made up to
+    protocol version 6 (see `MemberKeeper.revoked`).
     """
     revocations: list[Revocation] = []
     by_issuers: list[Revocation] = []
@@ -233,7 +235,8 @@ def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]
         try:
             revocations += CONTROL.decode(data).revocations
         except (WireError, AttributeError):
-            # The old format has one more field at the end, which is set only by an issuer.
+            # The old format is [message type, [revocation]]. The revocation has one more field at
+            # its end, `subject`, which only an issuer sets.
             try:
                 _, [[*fields, subject]] = msgspec.msgpack.decode(data)
                 old = msgspec.convert(fields, Revocation)
@@ -244,6 +247,7 @@ def stored_revocations(store: Store) -> tuple[list[Revocation], list[Revocation]
 
 
 def _key(revocation: Revocation) -> str:
+    """Return a revocation's key in the store: the member's id, and "/successor" if it has one."""
     return "/".join(revocation.key).rstrip("/")
 
 

@@ -47,7 +47,8 @@ CONTENT = {
     "sent": "the list of what was sent",
     "rounds": "metrics",
 }
-# The tables that can be large. Their texts are not checked here: their readers skip damaged ones.
+# The tables that can be large: the log of sent data, and the rounds' metrics. Their texts are not
+# checked for soundness, because their readers skip damaged ones.
 METRICS = ("sent", "rounds")
 # The database key that lists the tables of which the last rescue may have lost rows.
 LOST = "damaged"
@@ -58,16 +59,14 @@ MAX_ROW_BYTES = 64 << 20
 HASH_LENGTH = 64  # the length of a SHA-256 in hex, as the table `redeemed` stores it
 # A key of the table `meta` begins with a word that is shorter than this, unlike ids and hashes.
 KEY_WORD_LENGTH = 40
-# SQLite's error codes. DAMAGED has SQLITE_CORRUPT and SQLITE_NOTADB. UNREADABLE has the codes that
-# a dying disk causes: SQLITE_IOERR with the reasons READ, SHORT_READ and CORRUPTFS. FULL is
-# SQLITE_FULL.
-DAMAGED = (11, 26)
-UNREADABLE = (266, 522, 8458)
-FULL = 13
+# SQLite's error codes.
+DAMAGED = (11, 26)  # SQLITE_CORRUPT, SQLITE_NOTADB
+UNREADABLE = (266, 522, 8458)  # of a dying disk: SQLITE_IOERR_READ, _SHORT_READ, _CORRUPTFS
+FULL = 13  # SQLITE_FULL
 # Control characters and undecodable bytes, which no intact text contains.
 _UNSOUND = re.compile("[\0-\x08\x0b\x0c\x0e-\x1f\ufffd]")
 # The Python types that a column's values can have, by its declared type. SQLite stores a REAL
-# without a fraction as an integer.
+# without a fraction as an integer, and an INTEGER PRIMARY KEY as NULL.
 _CLASSES: dict[str, type | tuple[type, ...]] = {
     "TEXT": str, "BLOB": bytes, "INTEGER": (int, type(None)), "REAL": (float, int),
 }  # fmt: skip
@@ -106,6 +105,8 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
     it. Returns what may be missing, for the owner. Raises sqlite3.Error or OSError.
     """
     unfinished = path.with_name(f"{path.name}.rescued.part")
+    # The new database is built at `unfinished`, and renamed to `_rescued(path)` when the block
+    # ends.
     with (
         files.whole_path(_rescued(path), sync="contents", unfinished=unfinished),
         closing(_connect(unfinished)) as db,
@@ -119,11 +120,14 @@ def rescue(path: Path, schema: str, *, version: int) -> str:
             db.execute("ATTACH ? AS damaged", (str(path),))
             (version,) = db.execute("PRAGMA damaged.user_version").fetchone()
         db.execute(f"PRAGMA main.user_version = {version:d}")
+        # Step 1: let SQLite copy each table.
         lost = [name for name in names if not _copy_table(db, name)]
         with suppress(sqlite3.Error):
             db.execute("DETACH damaged")
+        # Step 2: scan the file for the rows of the other tables.
         for name in lost:
             _insert_leaves(db, name, path)
+        # Drop what may be outdated. This gives a sentence for the owner by each kind of state.
         distrusted = distrust(db, lost)
         if "tickets" in distrusted:  # they were cancelled, so report their table as lost too
             lost = sorted({*lost, "invitations"})
@@ -202,10 +206,12 @@ def _is_sound(row: Sequence[Value]) -> bool:
 def _copy_table(db: sqlite3.Connection, name: str) -> bool:
     """Copy a table as SQLite reads it. Returns False if rows may be missing."""
     try:
-        # Without ORDER BY, SQLite may copy rows without parsing them, and so miss their damage.
+        # `main` is the new database. Without ORDER BY, SQLite may copy rows without parsing them,
+        # and so miss their damage.
         db.execute(f"INSERT INTO main.{name} SELECT * FROM damaged.{name} ORDER BY rowid")
     except sqlite3.Error as error:
-        # A missing table is no damage: an earlier release did not have it.
+        # If the list of tables is readable, a missing table is no damage: an earlier release did
+        # not have it.
         return "no such table" in str(error) and _has_schema(db)
     unsound = [(rowid,) for rowid, row in _small_rows(db, name) if not _is_sound(row)]
     db.executemany(f"DELETE FROM main.{name} WHERE rowid = ?", unsound)
@@ -223,8 +229,8 @@ def _has_schema(db: sqlite3.Connection) -> bool:
 def _insert_leaves(db: sqlite3.Connection, name: str, path: Path) -> None:
     """Insert the rows of one table from the file's leaf pages.
 
-    If several rows have the same key, the row with the highest rowid is valid, so it is inserted
-    last. The others are left over in free pages.
+    Free pages may still have outdated rows with the same key as a valid row. The valid one has the
+    highest rowid, so it is inserted last, and replaces them.
     """
     column_types = [kind for _, _, kind, *_ in db.execute(f"PRAGMA table_info({name})")]
     insert = f"INSERT OR REPLACE INTO {name} VALUES ({', '.join('?' * len(column_types))})"
@@ -249,8 +255,8 @@ def _rowid(row: tuple[int, list[Value]]) -> int:
 
 
 def _is_row_of(name: str, column_types: list[str], row: list[Value]) -> bool:
-    """Whether a row fits the columns of table `name`. Three tables have two text columns each, so
-    their contents are checked too.
+    """Whether a row fits the columns of table `name`. A leaf page does not say to which table it
+    belongs. Three tables have two text columns each, so only their contents tell them apart.
     """
     if len(row) != len(column_types) or not _is_sound(row):
         return False
@@ -259,11 +265,11 @@ def _is_row_of(name: str, column_types: list[str], row: list[Value]) -> bool:
     first = str(row[0])
     second = str(row[1])
     match name:
-        case "members":
+        case "members":  # a peer's id, and JSON
             return is_id(first) and second.startswith("{")
-        case "redeemed":
+        case "redeemed":  # a ticket's hash, and a peer's id
             return len(first) == HASH_LENGTH and is_id(second)
-        case "meta":
+        case "meta":  # a key, and its value
             word = first.partition(" ")[0]
             return len(word) < KEY_WORD_LENGTH and word.isidentifier()
         case _:
@@ -318,8 +324,9 @@ def _cell(pages: _Pages, page: bytes, at: int) -> tuple[int, list[Value]]:
     rowid, at = _varint(page, at)
     if size > MAX_ROW_BYTES:
         raise ValueError("damaged")
-    # Compute how many bytes of a long row are in the leaf page itself, by the formula of SQLite's
-    # file format. The rest is in a chain of overflow pages.
+    # Compute how many bytes of the row are in the leaf page itself. The rest is in a chain of
+    # overflow pages. The numbers are those of section 1.6 of the file format, which calls the three
+    # values X, M and K.
     max_local = pages.size - 35
     min_local = (pages.size - 12) * 32 // 255 - 23
     local_bytes = min_local + (size - min_local) % (pages.size - 4)

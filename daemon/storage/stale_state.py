@@ -2,25 +2,29 @@
 
 Such *stale* state comes back from a backup, from the copy that `gossipd downgrade` returns to, and
 from the remains of a damaged database. Each calls `distrust` before the database is used, and says
-which parts are stale. A restored snapshot of the whole machine is noticed only while the daemon
-runs (`daemon.snapshots`). `ITEMS` lists what grants or protects something in those parts:
+which *parts* are stale: some tables, and perhaps the other files. A restored snapshot of the whole
+machine is noticed only while the daemon runs, and `daemon.snapshots` then calls `distrust_running`.
+
+`ITEMS` lists the state that is not trusted. The last column names the API method that helps:
 
     item             what happens                            way forward
     tickets          all are cancelled                       network.invite
     approvals        all are dropped                         job.approve
     code and files   what `train.allow` added is dropped     train.allow
     withdrawals      each job waits, whatever the settings   job.approve
-    totals           each job's next totals wait             job.approve of that question
+    totals           each job's next totals wait             job.approve
     ε                private training waits                  privacy.confirm
-    tokens           they stay behind, as all SECRET_FILES   the daemon makes new ones
+    tokens           no SECRET_FILES are restored            the daemon makes new ones
 
-State that protects the owner is kept even if it may be outdated: revocations, blocks, withdrawals
-and the counted steps of private training. The list of members approved for secure aggregation is
-kept too, because an approval without that list would be open to all members. Neighbours send newer
-members, jobs and notices, and the revocations that they know. The owner must repeat any other
-revocation.
+State that protects the owner is kept even if it may be incomplete: revocations, blocks, known
+withdrawals and the counted steps of private training. The list of members approved for secure
+aggregation is kept too, because an approval without that list would be open to all members.
+Neighbours send newer members, jobs and notices, and the revocations that they know. The owner must
+repeat any other revocation.
 
-Totals also wait after the owner has deleted the hashes of any job's records (`record_hashes`).
+Totals wait because two totals of almost the same records reveal the records by which they differ.
+So new totals are compared with those that were sent, and stale state may lack some of these. The
+same holds after the owner has deleted the hashes of any job's records (`record_hashes`).
 
 The database may be that of any earlier release, and such a release opens it after a downgrade. So
 this module works on tables and keys, and writes only what earlier releases understand or ignore.
@@ -47,13 +51,13 @@ TABLES = ("meta", "invitations", "redeemed", "private_steps")  # the tables that
 EPSILON_UNKNOWN = "privacy_restored"  # 'yes' until the owner has declared the spent ε
 STALE_AT = "stale_at"  # the Unix time at which older state has last come back
 DELETED_AT = "hashes_deleted_at"  # the Unix time at which the hashes of records were last deleted
-# Keys in the store, for each job.
+# Keys in the store, for each job. An added job's keys have the prefix "job ID ".
 WITHDRAWAL_UNKNOWN = "withdrawal_unknown"  # 'yes' until the owner has approved the job again
 # An approval of totals copies the value of STALE_AT to this key. The totals wait while they differ.
 TOTALS_APPROVED = "totals_approved_after"
 DELETION_APPROVED = "deletion_approved"  # the same for DELETED_AT
 
-# The keys of a job's approval (`spreading`), and of its changed records (`approved_records`).
+# The keys of the owner's approval of a job, and of a change of its records.
 APPROVAL_PATTERNS = ("job_approved*", "records_approved")
 # Files whose secrets may have been revoked or used since. A secret in totals/ gives the masks of a
 # run's totals, and a mask must not be used for two different values. The key in candidate/ gives a
@@ -128,6 +132,7 @@ def totals_approved(store: Values) -> dict[str, str]:
 
 
 def _cancel_tickets(db: sqlite3.Connection) -> str:
+    # The database of an early release has no table of tickets.
     if not db.execute("SELECT 1 FROM sqlite_master WHERE name = 'invitations'").fetchone():
         return ""
     # Cancel the expired tickets too, because the clock may be wrong.
@@ -159,8 +164,9 @@ def _drop_allowed_names(db: sqlite3.Connection) -> str:
 
 
 def _hold_jobs(db: sqlite3.Connection) -> str:
-    # The first job waits even if it is not known yet. Any other unknown job needs no flag, because
-    # the owner has to join it anyway.
+    """Make the first job and all joined jobs wait, because the owner may have withdrawn since."""
+    # The first job (prefix '') waits even if it is not known yet. An added job that is not joined
+    # needs no flag, because it does not run until the owner joins it.
     added_jobs = _read(db, "added_jobs", dict[str, dict[str, Any]]) or {}
     joined = [job for job, terms in added_jobs.items() if terms.get("joined")]
     for prefix in ("", *(f"job {job} " for job in joined)):

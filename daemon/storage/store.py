@@ -2,7 +2,11 @@
 
 This module has the tables and their queries; `database` has transactions and their failures. The
 table `meta` has simple keys and values (`get`, `put`). `invitations` has the tickets that were made
-here, and `redeemed` the peers that have used them. The column `job` of `rounds` has a run's name.
+here, and `redeemed` the peers that have used them. Two columns have misleading names: `rounds.job`
+is a run's name, and `revocations.peer_id` is a revocation's key.
+
+`Database.write` takes pairs of a statement and a list of rows, and executes the statement once for
+each row. So `[()]` executes a statement without parameters once.
 
 Rules kept here:
 - calls block on the disk, so the event loop uses `in_thread`;
@@ -163,7 +167,7 @@ class Store:
 
     def _shrink(self) -> None:
         """Free the disk space of a database that an earlier version let grow beyond MAX_BYTES."""
-        if self._db.size(free=True) <= MAX_BYTES:
+        if self._db.size(free=True) <= MAX_BYTES:  # the file's size, with its free pages
             return
         log.info(
             "the metrics of the oldest rounds are deleted, to free disk space; this takes a while"
@@ -272,7 +276,7 @@ class Store:
         )
 
     def add_invitation(self, invitation: StoredTicket) -> None:
-        """Store a new ticket."""
+        """Store a new ticket, and delete all but the newest MAX_INVITATIONS tickets."""
         row = (invitation.hash, invitation.role, invitation.uses, invitation.expires_at)
         newest = "SELECT max(rowid) FROM invitations"
         old = f"SELECT hash FROM invitations WHERE rowid <= ({newest}) - ?"
@@ -337,7 +341,7 @@ class Store:
     def _prune(self) -> bool:
         """Delete the oldest rounds if the database has too little room for more. Returns whether
         there may be more to delete."""
-        if self._db.size(free=False) <= MAX_BYTES - WAL_BYTES:
+        if self._db.size(free=False) <= MAX_BYTES - WAL_BYTES:  # only the pages in use
             return False
         # With two subqueries SQLite needs no scan of the table.
         query = "SELECT (SELECT min(id) FROM rounds), (SELECT max(id) FROM rounds)"
@@ -362,7 +366,8 @@ class Store:
         return _rounds(rows[::-1])
 
     def first_and_last_round(self, run: str) -> list[dict[str, Any]]:
-        """Return the metrics of a run's oldest and newest stored round, without the merge."""
+        """Return the metrics of a run's oldest and newest stored round. The merge, which is stored
+        as a round with the key "merged" set, does not count."""
         query = (
             "SELECT at, round, data FROM rounds WHERE job = ?"
             " AND json_extract(data, '$.merged') IS NULL ORDER BY id {} LIMIT 1"
@@ -381,14 +386,16 @@ class Store:
             return []
         width = max(1, math.ceil((last + 1 - first) / points))
         within = "SELECT at, round, data FROM rounds WHERE job = ? AND round >= ? AND round < ?"
+        # One query for each metric that only a round with an evaluation has. `json_valid` skips
+        # damaged rows, on which `json_extract` would fail.
         queries = [
             f"{within} AND CASE WHEN json_valid(data) THEN json_extract(data, '$.{key}') END"
             " IS NOT NULL"
             for key in ("accuracy_after", "test_loss", "reported")
         ]
         metrics = []
-        # Only a round with an evaluation has one of these keys. From each span of `width` rounds,
-        # take the last such round, or else the last round.
+        # From each span of `width` rounds, take the last round of the first query that finds one.
+        # The last query, `within`, finds any round.
         for start in range(first, last + 1, width):
             bounds = (run, start, start + width)
             for query in (*queries, within):
@@ -455,7 +462,7 @@ class Store:
         self._db.write(("UPDATE rounds SET job = ? WHERE job = ?", [(new, old)]))
 
     def tell(self, report: Callable[[str, dict[str, Any]], None]) -> None:
-        """Report damage and failing writes, see `Database.tell`."""
+        """Call `report(kind, data)` for each new event: damage, failing writes, and their end."""
         self._db.tell(report)
 
 
@@ -463,7 +470,7 @@ def _former_key(peer: str) -> str:
     """Return the key in `meta` for a former member.
 
     Former members are not in the table `members`, because releases before 0.5.0 would take such a
-    row for a recent absence. The key has only a part of the id, because `rescue` recognises keys by
-    their length.
+    row for a recent absence. The key has only a part of the id, so that it stays short: `rescue`
+    tells the rows of `meta` from others by their short keys.
     """
     return f"former {peer[:30]}"
