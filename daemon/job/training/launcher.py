@@ -1,6 +1,8 @@
 """Starts one learner, loads the job into it, and runs it to its end.
 
 `daemon.job.training.supervisor` decides when a learner may run, and what happens after a failure.
+`configuration` builds the commands that load the job. A job without a model needs a learner only
+for its totals.
 """
 
 from __future__ import annotations
@@ -50,6 +52,7 @@ if TYPE_CHECKING:
     from daemon.job.training.run import Run
 
 FOR_TOTALS = Activity(State.WAITING, "the job has no model, and its totals are not complete")
+NO_SANDBOX = None  # in place of the files that a sandboxed learner may use
 
 
 class Launcher:
@@ -87,7 +90,9 @@ class Launcher:
     async def run(self, posted: PostedJob, learners: LearnerKeeper) -> None:
         """Run one learner until cancelled; returns only if the run has to begin anew.
 
-        Raises LearnerDied, LearnerFailed or PartImpossible, also in an exception group."""
+        `learners` may keep a learner's process from one run of a script to the next. Raises
+        LearnerDied, LearnerFailed, or PartImpossible if the configured part of the data does not
+        fit the job. They may come in an exception group."""
         with self._local.doing(None) as stage:
             if posted.job.trains:
                 await self._run_with_model(posted, stage, learners)
@@ -107,6 +112,8 @@ class Launcher:
         local = self._local
         progress = self._local.progress
         configuration = self._configuration
+        # Find the saved runs whose model this run may continue. `related_runs` limits the search in
+        # an experiment, which may have many runs. `gave_way` names the last run that gave way.
         related_runs = self._experiments.related_versions(posted.job, also=self._last_run)
         runs = await self._store.in_thread(saved_runs, self._config.data_dir, related_runs)
         continuable = await configuration.continuable(posted, runs)
@@ -114,16 +121,18 @@ class Launcher:
         trained_rounds = trained_before(posted.job, continuable, run=posted.run, gave_way=gave_way)
         RoundCounter.expect_model(progress.position, trained=trained_rounds)
         preparation_choice = await self._store.in_thread(Choice, self._store, posted, continuable)
-        # Publish the state only now, when it includes `trained`: neighbours wait for a peer that
-        # loads a trained model.
+        # This sends the state to the neighbours, so it must follow `expect_model`. They then see
+        # that this peer is loading a trained model, and wait for it.
         stage.change(LAUNCHING)
         try:
+            # The files that a sandboxed learner may use; None without a sandbox.
             reach = reach_of(self._config, posted.job, configuration.folder(posted))
             async with (
                 learners.lend(posted.run, posted.job, reach) as learner,
                 trio.open_nursery() as nursery,
             ):
                 nursery.start_soon(_watch, learner)
+                # Forget the earlier learners' failures once this one has got further.
                 nursery.start_soon(self._failures.await_recovery)
                 progress.learner_pid = learner.pid
                 try:
@@ -132,7 +141,7 @@ class Launcher:
                     )
                     self.current = Run(local, learner, nursery, start, self._notices)
                     progress.is_ready = True
-                    show_checkpoint(progress.results, None)
+                    show_checkpoint(progress.results, None)  # clear the last learner's metrics
                     local.report("learner.started", {"pid": learner.pid, "run": posted.run})
                     # Delete older checkpoints only now. If the newest checkpoint is damaged, the
                     # learner loads an older checkpoint.
@@ -142,10 +151,9 @@ class Launcher:
                     await self.current.train()
                     nursery.cancel_scope.cancel()
                 finally:
-                    # Withdraw the run before the nursery closes: after that, the learner can answer
-                    # no request.
                     if self.current is not None and progress.run == posted.run:
                         show_checkpoint(progress.results, self.current.checkpoints.metrics)
+                    # Do this before the nursery closes, because the run answers requests in it.
                     self.current = None
                     progress.is_ready = False
         finally:
@@ -162,7 +170,8 @@ class Launcher:
     ) -> Start:
         """Make the learner load the job, its data and a checkpoint.
 
-        `runs` are the saved runs whose model the job may continue.
+        `runs` are the saved runs whose model the job may continue. `preparation` guesses the
+        version of the preparation, which `configuration.prepared` confirms after the load.
         """
         configuration = self._configuration
         self.is_configured = False
@@ -182,12 +191,14 @@ class Launcher:
             configured,
             tensors,
             stage=stage,
-            await_script=partial(self._await_script, stage),
+            await_script=partial(self._show_missing_script, stage),
         )
 
     async def _run_without_model(self, posted: PostedJob, stage: Scope) -> None:
-        """Compute the totals of a job that trains no model. If a script provides the totals, no
-        learner is started.
+        """Wait for the totals of a job that trains no model, and then stay `finished`.
+
+        A learner is started only for statistics of the owner's table, and not if a script provides
+        the totals.
         """
         local = self._local
         progress = local.progress
@@ -196,9 +207,9 @@ class Launcher:
                 stage.change(LAUNCHING)
                 version = posted.job.data.preparation or UNNAMED
                 command = await self._configuration.command(
-                    posted, [], version, on_delay=partial(_show_delay, stage)
+                    posted, runs=[], preparation=version, on_delay=partial(_show_delay, stage)
                 )
-                async with self._start_learner(lambda: posted.run, None) as learner:
+                async with self._start_learner(lambda: posted.run, NO_SANDBOX) as learner:
                     progress.learner_pid = learner.pid
                     self.is_configured = False
                     await learner.call(ReadRows(command.job, command.source, command.own), RowsRead)
@@ -226,7 +237,7 @@ class Launcher:
     async def open_table(self, posted: PostedJob) -> AsyncIterator[Learner]:
         """Open a learner that has read the job's data table, and runs none of the job's code."""
         command = await self._configuration.table_command(posted)
-        async with self._start_learner(lambda: posted.run, None) as learner:
+        async with self._start_learner(lambda: posted.run, NO_SANDBOX) as learner:
             await learner.call(command, RowsRead)
             yield learner
 
@@ -234,13 +245,13 @@ class Launcher:
         """Show the progress report of a learner that computes features or waits for a script."""
         is_computing_features = bool(working.steps)  # `steps` is then the number of records
         if not is_computing_features:
-            await self._await_script(stage, working)
+            await self._show_missing_script(stage, working)
             return
         activity = features.follow(self._local, working)
         await self._local.wait_while_paused(stage)
         stage.change(activity)
 
-    async def _await_script(self, stage: Scope, working: Working) -> None:
+    async def _show_missing_script(self, stage: Scope, working: Working) -> None:
         stage.change(self._script.while_missing(working.no_script))
 
 
@@ -249,5 +260,5 @@ def _show_delay(stage: Scope, reason: str) -> None:
 
 
 async def _watch(learner: Learner) -> None:
-    """Detect that a learner has ended while no command is running."""
+    """Raise LearnerDied when the learner ends, even if no command is running."""
     raise await learner.died()
