@@ -45,9 +45,10 @@ class GossipHandler:
         self._options = options
         self._wanted_steps = 0  # the trainer's optimizer steps; 0 if its data have no length
         self._iterations = 0  # the trainer's iterations, before `_raise_limits` added any
-        # Each schedule, and whether it counts epochs instead of iterations.
+        # Each learning rate scheduler that follows the run, in a wrapper that can move it to any
+        # step, and whether it counts epochs instead of iterations.
         self._schedules: list[tuple[Schedule, bool]] = []
-        self._has_begun = False
+        self._has_begun = False  # whether `_begin` has attached in this `run()` of the trainer
 
     def attach(self, engine: Any) -> None:
         """Add this handler to a trainer."""
@@ -88,15 +89,17 @@ class GossipHandler:
         resumed_at = _optimizer_steps(engine, engine.state.iteration)
         defaults: dict[str, Any] = _sizes(engine)
         if "steps" not in self._options:
-            # `proposed_steps` reads a very large `epochs` as "no limit". Pass 0 to turn that off,
-            # because segmentation models are often really trained for a thousand epochs.
+            # Propose the trainer's remaining steps as the run's length. `proposed_steps` would take
+            # a thousand epochs to mean "no limit", but segmentation models are often really trained
+            # that long. `epochs=0` turns that rule off.
             defaults["steps"] = proposed_steps(
                 self._wanted_steps, resumed_at=resumed_at, epochs=0, callback="GossipHandler"
             )
         peer = self.peer = attach(model, optimizer, in_trainer=True, **defaults | self._options)
-        # A script that has called `step` is expected to do so after each optimizer step. So this
-        # call makes even the first exchange wait for the batch's loss.
+        # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
+        # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()
+        # Say how the run's length differs from the trainer's, unless the peer trains alone.
         if peer.is_in_job or peer.finished:
             wanted_steps = self._options.get("steps", self._wanted_steps)
             tell_run_length(
@@ -118,6 +121,7 @@ class GossipHandler:
             scheduler = getattr(handler, "lr_scheduler", handler)
             if hasattr(handler, "epoch_level") and can_follow(scheduler) and self._wanted_steps:
                 self._schedules.append((Schedule(scheduler), handler.epoch_level))
+            # Other handlers are schedulers too if they wrap one, or are one of Ignite's own.
             elif scheduler is not handler or isinstance(handler, ParamScheduler):
                 say(f"{type(scheduler).__name__} follows this trainer alone, not the run")
 
@@ -138,9 +142,10 @@ class GossipHandler:
         """
         assert self.peer is not None
         self.peer.step(loss=_loss(engine.state.output))
-        # With rounds by the clock, the number of steps is not known in advance.
+        # Rounds by the clock may need more steps than the trainer's limits allow.
         if self.peer.round_s and self.peer.is_in_job:
             _raise_limits(engine.state)
+        # This was the trainer's last iteration, but other peers may still train.
         if engine.state.iteration == _wanted_iterations(engine.state):
             self._wait_for_joint_model(engine)
         if self.peer.finished:
@@ -154,8 +159,9 @@ class GossipHandler:
             engine.terminate()
 
     def _wait_for_joint_model(self, engine: Any) -> None:
-        """Wait for the joint model, also if another handler, such as EarlyStopping, ends the
-        trainer before the run."""
+        """Train no further, and block until the run has ended and the model is the joint one. This
+        also handles TERMINATE, with which a handler such as EarlyStopping ends the trainer early.
+        """
         if self.peer is not None:
             wait_for_joint_model(self.peer)
 
@@ -205,6 +211,7 @@ def _optimizer_steps(engine: Any, iterations: int) -> int:
     MONAI also takes a step at the end of each epoch.
     """
     batches_per_step: int = getattr(engine, "accumulation_steps", 1)
+    # Without a known length, count each step as an epoch. That gives a plain division.
     epoch_length: int = engine.state.epoch_length or batches_per_step
     # The steps of all complete epochs, plus the steps of the begun epoch.
     return (
@@ -214,8 +221,10 @@ def _optimizer_steps(engine: Any, iterations: int) -> int:
 
 
 def _sizes(engine: Any) -> dict[str, int]:
-    """Return two arguments for `attach`: `batch_size`, the records in one optimizer step of all
-    processes (0 if unknown), and `found_samples`, the training records (left out if unknown).
+    """Return two arguments for `gossipd.attach`:
+    - `batch_size`: the records in one optimizer step, over all processes of torch.distributed; 0 if
+      that is unknown;
+    - `found_samples`: the number of training records; left out if it is unknown.
     """
     loader = engine.state.dataloader
     batch = (getattr(loader, "batch_size", None) or 0) * getattr(engine, "accumulation_steps", 1)

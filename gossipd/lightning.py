@@ -27,7 +27,8 @@ from gossipd.trainers.run import (
 )
 from gossipd.trainers.schedules import Schedule, can_follow
 
-RAISED_LIMITS_KEY = "gossipd_by_clock"  # marks a checkpoint with raised limits
+# Marks a checkpoint of a Trainer whose max_epochs or max_steps `_raise_limits` may have raised.
+RAISED_LIMITS_KEY = "gossipd_by_clock"
 
 
 def _callback_of_both_packages() -> type:
@@ -58,14 +59,16 @@ class GossipCallback(Callback):
         self._options = options
         # How many optimizer steps the Trainer would take without gossipd; 0 if it has no limit.
         self._wanted_step_count = 0
-        # Each schedule, with Lightning's configuration of its scheduler.
+        # Each learning rate scheduler that follows the run, in a wrapper that can move it to any
+        # step, and Lightning's configuration of it.
         self._schedules: list[tuple[Schedule, Any]] = []
         self._has_begun = False  # whether `on_train_start` has run in this `fit()`
         # The Trainer's original max_epochs and max_steps; None until `_raise_limits` raises them.
         self._original_limits: tuple[int | None, int] | None = None
-        # Whether the joint model arrived in `on_train_batch_end`, before the epoch was saved.
+        # Whether the final joint model arrived in `on_train_batch_end`, so that a checkpoint at the
+        # end of that epoch has it.
         self._ends_in_batch = False
-        # By the path and score of each best checkpoint: whether it has a joint model.
+        # By the path and score of each ModelCheckpoint's best file: whether it has a joint model.
         self._is_joint_at: dict[tuple[str, float], bool] = {}
 
     def on_fit_start(self, trainer: Any, pl_module: Any) -> None:
@@ -79,21 +82,26 @@ class GossipCallback(Callback):
         limits = self._original_limits or (trainer.max_epochs, trainer.max_steps)
         self._wanted_step_count = _wanted_steps(trainer, *limits)
         self._has_begun = True
-        self._is_joint_at = dict.fromkeys(_best_checkpoints(trainer), False)  # from before a resume
+        # A resumed Trainer has best checkpoints already. They are not known to be joint.
+        self._is_joint_at = dict.fromkeys(_best_checkpoints(trainer), False)
         # `global_step` counts the steps of all optimizers; gossipd counts those of one optimizer.
         resumed_at = trainer.global_step // max(1, len(trainer.optimizers))
         defaults = _attach_defaults(trainer, pl_module)
         if "steps" not in self._options and not trainer.fast_dev_run:
+            # Propose the Trainer's remaining steps as the run's length. A very large number of
+            # steps or epochs is taken to mean "no limit", and proposes nothing.
             epochs = self._wanted_step_count / _epoch_steps(trainer)
             defaults["steps"] = proposed_steps(
                 self._wanted_step_count, resumed_at=resumed_at, epochs=epochs
             )
         peer = self.peer = attach(pl_module, in_trainer=True, **defaults | self._options)
-        # A script that has called `step` is expected to do so after each optimizer step. So this
-        # call makes even the first exchange wait for the batch's loss.
+        # This call counts no step. It tells the peer that `step` follows each optimizer step. Then
+        # even the first exchange is left to `step`, which brings the batch's loss.
         peer.step()
+        # Say how the run's length differs from the Trainer's, unless the peer trains alone.
         if peer.is_in_job or peer.finished:
-            # Lightning stops at whichever limit comes first, so the advice names both.
+            # `{}` gets the needed steps. Lightning stops at whichever limit comes first, so the
+            # advice names both.
             remedy = "set max_steps={} and max_epochs=-1"
             tell_run_length(
                 peer, wanted_steps=self._wanted_step_count, resumed_at=resumed_at, remedy=remedy
@@ -135,7 +143,7 @@ class GossipCallback(Callback):
         if loss is not None and pl_module.automatic_optimization:
             loss = loss * trainer.accumulate_grad_batches  # Lightning has divided it by this
         self.peer.step(loss=loss)
-        # With rounds by the clock, the number of steps is not known in advance.
+        # Rounds by the clock may need more steps than the Trainer's limits allow.
         if self.peer.round_s and self.peer.is_in_job and not trainer.fast_dev_run:
             self._raise_limits(trainer, trainer.current_epoch, trainer.global_step)
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
@@ -160,7 +168,9 @@ class GossipCallback(Callback):
             self._raise_limits(trainer, checkpoint["epoch"], checkpoint["global_step"])
 
     def _raise_limits(self, trainer: Any, epoch: int, step: int) -> None:
-        """Raise the Trainer's limits when it reaches them, so that only the run's end stops it."""
+        """Allow one more epoch or step if the Trainer has reached a limit, so that only the run's
+        end stops it. `epoch` is the current epoch, from 0, and `step` is the number of steps done.
+        """
         if self._original_limits is None:
             self._original_limits = (trainer.max_epochs, trainer.max_steps)
         if 0 < (trainer.max_epochs or 0) <= epoch + 1:
@@ -174,11 +184,13 @@ class GossipCallback(Callback):
             self.peer.report(**trainer.callback_metrics)
 
     def on_train_end(self, trainer: Any, pl_module: Any) -> None:
-        """Wait for the joint model. Another callback, such as EarlyStopping, may end the Trainer
-        before the run."""
+        """Wait for the joint model, because a callback such as EarlyStopping may have ended the
+        Trainer before the run. Then tell the owner which checkpoints may lack that model.
+        """
         if self.peer is None:
             return
         wait_for_joint_model(self.peer)
+        # Without a finished run there is no final joint model, and so no advice.
         savers = trainer.checkpoint_callbacks if self.peer.finished else []
         for path, score in _best_checkpoints(trainer) if savers else ():
             tell_of_best(path, is_joint=self._is_joint_at.get((path, score), False))
@@ -208,7 +220,7 @@ def _attach_defaults(trainer: Any, pl_module: Any) -> dict[str, Any]:
     """Read arguments for `attach` from the Trainer.
 
     `found_samples` is the number of training records, or 1 if that is unknown. `batch_size` is the
-    number of records in one optimizer step, over all processes.
+    number of records in one optimizer step, over all processes of torch.distributed.
     """
     data = getattr(trainer.train_dataloader, "dataset", None)
     batch = getattr(trainer.train_dataloader, "batch_size", None) or 0

@@ -3,6 +3,9 @@
 It decides which of the script's steps count. `gossipd.script.turns.driver` exchanges the weights
 when a turn's steps are done.
 
+A peer is *in its job* until it has *left*: the job is finished, or the script has closed the peer.
+The script may still call it afterwards. A peer that trains *alone* has no daemon, and never leaves.
+
 Rules kept here:
 - if `attach` was given the optimizer, gossipd counts the optimizer's steps. Otherwise, it counts
   the calls of `Peer.step`;
@@ -75,13 +78,15 @@ MAY_BE_CAPTURED = (
 class _Training:
     """Everything in a peer that refers to the script's tensors, optimizers or processes."""
 
-    trained: TrainedModel
+    trained: TrainedModel  # the script's model, and which of its tensors are exchanged
     optimizers: Optimizers | None  # None if `attach` was given no optimizer
     handover: Handover  # copies the weights to the learner, and the mixed weights back
     connection: Connection  # to the learner
     evaluations: Evaluations
     turns: Turns  # counts the steps of each turn, and answers the learner's messages
-    late_edits: LateEdits | None  # notices changes of the weights after the optimizer's step
+    # Warns a script that changes its weights after `optimizer.step` and never calls `Peer.step`.
+    # The exchange within `optimizer.step` misses such changes.
+    late_edits: LateEdits | None
 
 
 class Peer:
@@ -112,7 +117,7 @@ class Peer:
         - `in_trainer`: true for a trainer's callback, which needs no advice on when to save the
           model;
         - `late_reports`: sends the metrics that are reported after the run's end;
-        - `privately`: given only for a private script;
+        - `privately`: the callbacks of a script with differential privacy; otherwise None;
         - `correction`: SCAFFOLD's correction of the gradients, given only for a Flower client.
         """
         self.finished = False
@@ -131,7 +136,8 @@ class Peer:
         self.part, self.parts = part()
         """This peer's part of a shared data set, from 0, and the number of parts."""
         self._is_alone = attach is None
-        # This is set only while the script's weights may still be the run's final weights.
+        # Set below, after connecting. It is None again after a step beyond the run's end, because
+        # later metrics do not describe the run's final model.
         self._late_reports: LateReports | None = None
         self._end_warnings = EndWarnings(is_enabled=not (in_trainer or laboratory_folder()))
         handover = Handover(trained, optimizers, ranks, correction)
@@ -158,18 +164,19 @@ class Peer:
         self._training: _Training | None = _Training(
             trained, optimizers, handover, connection, evaluations, turns, late_edits
         )
+        # The values of `is_joint` and `steps_done` after the peer has left.
         self._is_final_model_joint = False
-        # These two are used only after the peer has left its job. A further step then means that
-        # the weights are no longer the run's. `_sees_later_steps` says whether a hook on the
-        # optimizer reports such steps; without it, each call of `step` counts as one.
-        self._final_steps = 0  # the last value of `steps_done`
+        self._final_steps = 0
+        # Whether a hook on the optimizer reports the steps that the script takes after the peer has
+        # left. Without that hook, each call of `step` counts as such a step.
         self._sees_later_steps = False
-        # Whether the script has called `step` since the last optimizer step. For a private script's
-        # first step this is assumed: if it is wrong, `may_step` does the exchange.
+        # Whether the script has called `step` since the last optimizer step. If so, the exchange is
+        # left to its next call. A private script starts with true, which is safe: if the call does
+        # not come, `may_step` does the exchange before the next step.
         self._was_step_called = privately is not None
         self._is_replaced = False  # whether a later `attach` has taken this peer's place
         self._calls_since_optimizer_step = 0  # of `step`
-        _hider.hide()
+        _hider.hide()  # hides `step` and `report` from `torch.compile`
         if optimizers is None and trained.exchanged():
             listen_to_steps(_hider)
         # An earlier peer of this process may still watch these optimizers (`_on_left`). End that.
@@ -180,7 +187,8 @@ class Peer:
         # A script that attaches to a finished run must not change that run's stored metrics.
         if not self.finished and ranks.is_first:
             self._late_reports = late_reports
-        # This counter changes whenever the network or a rollback of bad steps changes the weights.
+        # `weights_version` changes whenever the network or the guard changes the weights. `step`
+        # compares it with this copy.
         self._seen_weights_version = turns.weights_version
         if optimizers is not None:
             optimizers.on_step(self._on_optimizer_step)
@@ -215,7 +223,9 @@ class Peer:
             return False
         if loss is not None:
             turns.local.losses.add(loss)
-        # Inside a closure, or between SAM's two passes, the weights are temporary.
+        # `turns.after_step` exchanges the weights if the turn is over. It must not run during an
+        # optimizer step, where the weights are temporary: inside a closure, or between the two
+        # passes of sharpness-aware minimization.
         if training.optimizers is None or not training.optimizers.is_in_step:
             self._was_step_called = True
             if training.late_edits is not None:
@@ -241,7 +251,7 @@ class Peer:
         if self.is_in_job:
             if loss is not None:
                 self._turns.local.losses.add(loss)
-            self._turns.end_turn(max(1, samples))
+            self._turns.end_turn(max(1, samples))  # 0 would mean that the number is unchanged
 
     def tell_of_work(self) -> None:
         """For `gossipd.flower`: show the daemon that a long turn without single steps is still
@@ -299,7 +309,7 @@ class Peer:
         if self._training is None:
             return self._is_final_model_joint
         is_joint = self._is_alone or self._turns.is_joint
-        if is_joint is None:
+        if is_joint is None:  # an older daemon does not say it
             warnings.warn(CANNOT_TELL_JOINT, stacklevel=2)
         return bool(is_joint)
 
@@ -309,8 +319,9 @@ class Peer:
         return self._training is not None and not self._is_alone and not self.finished
 
     def may_step(self) -> bool:
-        """For `gossipd.private`: check whether the next step belongs to a turn, so that the daemon
-        has counted it. If an exchange still waits for a call of `step`, it happens now.
+        """For `gossipd.private`: check whether the daemon has counted the next step in the privacy
+        budget. It counts only the steps of turns. So if the turn is complete, this exchanges the
+        weights, and waits for the next turn or the job's end.
         """
         self._refuse_if_replaced()
         if self.is_in_job and self.has_done_turn():
@@ -327,11 +338,12 @@ class Peer:
         if (training := self._training) is None:
             return
         self._final_steps = training.turns.steps_done
+        # With an older daemon, `turns.is_joint` is None. Its final model counts as joint.
         self._is_final_model_joint = self.finished and training.turns.is_joint is not False
         self._training = None
-        forget(self)
+        forget(self)  # takes it off the list of peers that the process ends at its exit
         if training.optimizers is not None:
-            optimizers = training.optimizers.all
+            optimizers = training.optimizers.all  # the last one is the one whose steps count
             self._sees_later_steps = runs_hooks(optimizers[-1])
             watch_later_steps(optimizers, training.trained.modules, self._on_later_step)
 
@@ -399,7 +411,9 @@ class Peer:
         """Does nothing: see `state_dict`."""
 
     def evaluated(self) -> dict[str, Any]:
-        """Call the script's `evaluate` with the current weights; see `Evaluations.answer`."""
+        """Call the script's `evaluate` with the current weights. The result has its metrics under
+        the key `figures`; `Evaluations.answer` lists the other keys.
+        """
         if self._training is None:
             return self._late_evaluations.answer()
         return self._training.evaluations.answer()

@@ -36,7 +36,7 @@ from gossipd.script.hooks.private_steps import PrivateSteps, PrivateTraining, Un
 from gossipd.script.hooks.step_hooks import weakly
 from gossipd.script.protocol import Message, Refused
 
-# How many normally distributed numbers are drawn at a time: 16 MB.
+# `Secret.normal` computes this many numbers at a time: 16 MB.
 PORTION = 1 << 21
 # `add_noise` draws this many at a time on a GPU. With the intermediate results, they take 8 MB.
 GPU_PORTION = 1 << 18
@@ -50,10 +50,10 @@ NOT_PRIVATE = (
 class Secret:
     """Random numbers that no attacker can know or repeat.
 
-    Normal numbers come from 53 random bits each (Box & Muller, 1958) and are float64. They should
-    be added to float32 gradients in float64 and rounded afterwards, so that the last bits of a
-    result do not tell the sum without noise (Mironov, "On significance of the least significant
-    bits for differential privacy", CCS 2012).
+    Normal numbers are float64, and come from uniform numbers of 53 bits (Box & Muller, 1958). Add
+    them to float32 gradients in float64, and round only the result. Otherwise its last bits could
+    reveal the gradients without noise (Mironov, "On significance of the least significant bits for
+    differential privacy", CCS 2012).
     """
 
     def __init__(self) -> None:
@@ -64,6 +64,7 @@ class Secret:
         if (needed := 8 * count) > self._left:
             self._renew()
         self._left -= needed
+        # Encrypting zeros gives the cipher's key stream.
         words = np.frombuffer(self._stream.update(bytes(needed)), dtype=np.uint64)
         # Keep the 53 highest bits of each word, which is what a float64 can hold.
         return torch.from_numpy((words >> np.uint64(11)) * 2.0**-53)
@@ -80,8 +81,9 @@ class Secret:
         return drawn
 
     def _renew(self) -> None:
-        # The first 4 of the 16 bytes are the block counter (RFC 8439, 2.3). It starts at 0, because
-        # the cipher fails when the counter overflows, after 2**32 blocks of 64 bytes.
+        """Begin a new stream with a new key."""
+        # `start` is a block counter of 4 bytes, followed by a nonce (RFC 8439, 2.3). The counter
+        # begins at 0, because the cipher fails when it overflows, after 2**32 blocks of 64 bytes.
         key = os.urandom(32)
         start = bytes(4) + os.urandom(12)
         self._stream = Cipher(algorithms.ChaCha20(key, start), mode=None).encryptor()
@@ -97,9 +99,9 @@ def add_noise(
 ) -> None:
     """Add Gaussian noise in place: sums ← share · sums + deviation · noise.
 
-    `sums` is [n, k]. `deviation` is one standard deviation, or one for each row [n, 1]. The
-    function `normal` draws the standard normal numbers. The result is computed in the dtype of the
-    noise, and rounded only once (see `Secret`).
+    `sums` has a sum of clipped gradients in each row, [rows, values]. `deviation` is one standard
+    deviation, or one for each row, [rows, 1]. `normal(count, device)` draws the standard normal
+    numbers. The result is computed in the dtype of the noise, and rounded only once (see `Secret`).
 
     The computation stays on the device of `sums`, unless that device has no float64, like Apple's
     GPU.
@@ -127,6 +129,7 @@ class RandomBatches(Sampler[list[int]]):
         self._secret = secret
         self._records = records
         self._rate = rate
+        # The sizes of the drawn batches. `PrivateSteps` checks that each step uses up one of them.
         self.unused = UnusedBatches()
 
     def __len__(self) -> int:
@@ -159,11 +162,13 @@ def attach(
     if torch.distributed.is_available() and torch.distributed.is_initialized():
         raise Refused("a private script must be one process, or a record could count several times")
     secret = Secret()
+    # opacus' loader can collate empty batches. Its sampler is replaced by one with secret numbers.
     loader = DPDataLoader.from_data_loader(loader)
     records: Any = loader.dataset
     batches = RandomBatches(secret, len(records), 1 / len(loader))
     vars(loader)["batch_sampler"] = batches  # DataLoader has no other way to replace it
-    # The noise and the clipping norm are placeholders until `on_turn` sets them.
+    # The noise and the clipping norm are placeholders until `on_turn` sets them. With
+    # `poisson_sampling=True`, opacus would put its own sampler back.
     module, dp_optimizer, loader = PrivacyEngine().make_private(
         module=model, optimizer=optimizer, data_loader=loader, poisson_sampling=False,
         noise_multiplier=0.0, max_grad_norm=1.0,
@@ -173,7 +178,9 @@ def attach(
     _use_secret_noise(dp_optimizer, secret)
 
     def on_turn(message: Message) -> None:
-        """Take the noise and the clipping norm from the message that starts a turn."""
+        """Take the noise multiplier and the clipping norm from the learner's message that starts a
+        turn. The noise is 0 if the job has no privacy.
+        """
         if not message["noise"]:
             raise Refused(NOT_PRIVATE)
         dp_optimizer.noise_multiplier = message["noise"]
@@ -183,7 +190,7 @@ def attach(
     options.setdefault("found_samples", len(records))
     privately = PrivateTraining(1 / len(batches), on_turn, steps.check)
     peer = attach_plain(model, dp_optimizer, privately=privately, **options)
-    steps.guard(peer)
+    steps.guard(peer)  # from now on, the optimizer takes only steps that the daemon has counted
     return peer, module, dp_optimizer, loader
 
 

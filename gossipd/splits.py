@@ -5,7 +5,8 @@ These are the splits of a job's table [partition], and of `gossipd.split`.
 Rules kept here:
 - each function in RULES takes the labels, int64 [n], and returns the sample indices of each part,
   in any order. Each sample is in exactly one part;
-- the random generators are equal at all peers, so each peer computes the same split;
+- each random generator is derived from the job's `seed` and a purpose, with SHARED in place of a
+  peer's number. So all peers compute the same split;
 - the caller has checked the ranges of the settings. These functions only check that the settings
   fit the data.
 """
@@ -82,10 +83,12 @@ def gamma_similarity(labels: Tensor, partition: Settings, seed: int) -> list[Ten
     by two.
     """
     order = _shuffled(labels, seed)
+    # The 1e-9 keeps a product such as 28.999999999999996 from being rounded down.
     iid_count = int(partition.gamma * len(labels) + 1e-9)
     iid_blocks = order[:iid_count].tensor_split(partition.parts)
     # Fill each part up to its final size with the next block of the other samples.
     sizes = [len(block) for block in order.tensor_split(partition.parts)]
+    # Sort the indices first, so that each class stays in the data's order, as in `extreme`.
     rest = _by_label(labels, order[iid_count:].sort().values)
     lacking = [size - len(block) for size, block in zip(sizes, iid_blocks, strict=True)]
     blocks = torch.split(rest, lacking)
@@ -158,10 +161,12 @@ def numpy_generator(seed: int, purpose: str) -> numpy.random.Generator:
 
 
 def _shuffled(labels: Tensor, seed: int) -> Tensor:
+    """Return the indices of all samples in a random order."""
     return torch.randperm(len(labels), generator=generator(seed, SHARED, "partition"))
 
 
 def _by_label(labels: Tensor, indices: Tensor) -> Tensor:
+    """Sort the sample `indices` by their labels."""
     return indices[labels[indices].argsort(stable=True)]
 
 
@@ -176,8 +181,10 @@ def samples_by_class(labels: Tensor, seed: int, *, classes: int = 0) -> list[Ten
 def _dirichlet_split(
     groups: list[Tensor], partition: Settings, rng: numpy.random.Generator
 ) -> list[Tensor]:
-    """Split each group of samples in proportions drawn from Dir(alpha); every part gets at least
-    the minimum number of samples."""
+    """Split each group in proportions drawn from Dir(alpha). A group has the sample indices of one
+    class, or of the whole data set. If every draw leaves a part too small, the last draw is used,
+    and that part is filled up.
+    """
     sizes = [len(samples) for samples in groups]
     minimum = min(MINIMUM_SAMPLES, sum(sizes) // partition.parts)
     for _ in range(REDRAWS):
@@ -212,7 +219,8 @@ def split_groups(groups: list[Tensor], counts: Counts) -> list[Tensor]:
 
 def _with_minimum(parts: list[Tensor], minimum: int) -> list[Tensor]:
     """Move samples from the largest parts until every part has the minimum."""
-    # A max-heap of the parts by size, so the sizes in it are negated.
+    # A max-heap of the parts by size, so the sizes in it are negated. A part that is filled up
+    # keeps its old entry. That is harmless, because only parts above the minimum come to the top.
     largest = [(-len(part), index) for index, part in enumerate(parts)]
     heapq.heapify(largest)
     for index in range(len(parts)):

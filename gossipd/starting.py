@@ -49,7 +49,7 @@ class _Child:
     """
 
     process: subprocess.Popen[bytes]
-    target: Target
+    target: Target  # the address of its control API
     flags: Sequence[str]  # the settings with which it was started, for the warning in `_reuse`
     parent: int
 
@@ -136,15 +136,19 @@ def start(
     start_flags.extend(map(str, flags))
 
     folder = data_dir_of(data_dir).expanduser().absolute()
-    # Ignore GOSSIPD_URL and GOSSIPD_JOB, which refer to another daemon.
+    # `locate` would take the URL and the job from GOSSIPD_URL and GOSSIPD_JOB. Clear both, because
+    # these variables refer to another daemon.
     target = locate(data_dir=folder, timeout_s=timeout_s, job="")._replace(url="")
     _wait_while_stopping(target)
+    # These are only for the warning in `_reuse`, which must name `detach` although it is no flag.
     settings = [*start_flags, "detach=True"] if detach else start_flags
     if is_running(target):
         return _reuse(target, settings, tickets)
 
     if previous := _children.get(folder.resolve()):
-        previous.stop()  # it may still run if a notebook cell has deleted its directory
+        # It does not answer, but may still run: a notebook cell may have deleted its directory, and
+        # its socket with it.
+        previous.stop()
     process = _launch(
         target, [*start_flags, *(f"--join={ticket}" for ticket in tickets)], detach=detach
     )
@@ -167,7 +171,9 @@ def is_running(target: Target) -> bool:
 
 
 def _wait_while_stopping(target: Target) -> None:
-    """Wait for the end of a daemon that was told to stop. Raises ControlError."""
+    """If the daemon at `target` is stopping, wait for its end. Return at once if it runs normally,
+    or if there is none. Raises ControlError.
+    """
     deadline = time.monotonic() + STOP_S
     was_stopping = False
     while time.monotonic() < deadline:
@@ -190,7 +196,7 @@ def stop_daemon(process: subprocess.Popen[bytes], target: Target) -> bool:
     """Stop a daemon and wait for it. Returns False if it had to be killed."""
     if process.poll() is not None:
         return True
-    processes.resume(process)  # a paused process could not answer
+    processes.resume(process)  # a suspended process, as after SIGSTOP, could not answer
     if not ask_to_stop(process.pid, target):
         # The daemon may be ending already, so wait briefly before SIGTERM.
         with contextlib.suppress(subprocess.TimeoutExpired):
@@ -220,9 +226,13 @@ def ask_to_stop(pid: int, target: Target) -> bool:
 
 
 def _reuse(target: Target, flags: Sequence[str], tickets: Sequence[str]) -> StartedDaemon:
-    """Return the daemon that runs already, as when a cell is run again."""
+    """Return the daemon that runs already, as when a notebook's cell is run again, and let it join
+    with `tickets`. Warn of each of the `flags` that it is not known to have been started with.
+    """
     folder = target.socket_path.parent
     child = _children.get(folder.resolve())
+    # The entry does not count if it is inherited by a fork, or if its process has ended. Then
+    # another program has started the daemon that runs now.
     if child is not None and (child.parent != os.getpid() or child.process.poll() is not None):
         child = None
     unused = [flag for flag in flags if child is None or flag not in child.flags]

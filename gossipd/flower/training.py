@@ -1,11 +1,11 @@
 """Takes a Flower client through the rounds of a run.
 
 A caller creates a `Training`, calls its `attach`, and then calls its `fit` for each round of
-`rounds_of`.
+`rounds_of`. Parameters are dictionaries of numpy arrays (`Named`).
 
 Rules kept here:
 - one fit is a whole turn, whatever the job's `training.local_steps` and `delay` are. A fit cannot
-  be stopped after a fixed time, so a job with rounds by the clock refuses the client;
+  be stopped after a fixed time, so the learner refuses the client if rounds go by the clock;
 - the average is weighted by the peers' numbers of examples. Peers need these numbers before the
   first exchange, and only `fit` returns them. That is the reason for the early fit;
 - the parameters from a fit on no examples are dropped.
@@ -52,9 +52,12 @@ class Training:
     ) -> None:
         """Run the early fit unless both `first` and `samples` are known. Raises Refused.
 
+        - `calls`: calls the client's `fit` and `evaluate`;
         - `first`: the initial parameters; empty if they are unknown;
         - `samples`: the client's number of examples; 0 if it is unknown;
-        - `on_dropped_fit`: called if the early fit cannot count as round 1.
+        - `correction`: corrects the gradients within each fit, if the algorithm is `scaffold`;
+        - `on_dropped_fit`: called if the early fit cannot count as round 1, so that the client can
+          forget that fit.
         """
         self._calls = calls
         self._first = first
@@ -68,6 +71,7 @@ class Training:
         self._starts_from_fit = False
         start = first
         if not samples or not first:
+            # `named` makes a copy, because the client may change the arrays in place.
             self._early_fit = self._call_fit(named(first), 1)
             self._samples = self._early_fit.count
             # scikit-learn decides the shapes of a model when it fits. If `first` is empty or has
@@ -94,9 +98,10 @@ class Training:
         """Attach to the daemon, and print a note if the job's rounds or weighting differ from
         `rounds` and `weighted`.
 
-        `weighted` is true if the app expects an average weighted by the numbers of examples.
-        `fit_job` adapts the template to the app. See `gossipd.attach` for the other arguments and
-        the errors.
+        `rounds` is the number of rounds that the app expects, or 0 for any number. `weighted` is
+        true if it expects an average weighted by the numbers of examples. `fit_job` adapts the
+        template to the app; it is not related to the client's `fit`. See `gossipd.attach` for the
+        other arguments and the errors.
         """
         peer = attach(
             self.parameters.exchanged,
@@ -133,7 +138,7 @@ class Training:
         if result is None:
             with signs_of_work(peer):
                 result = self._call_fit(self.parameters.for_client(), round)
-        if result.count:
+        if result.count:  # the number of examples on which the client has trained
             self.parameters.take(result.arrays)
         _end_round(peer, result.count, self._calls.figures(result.metrics))
 
@@ -143,6 +148,9 @@ class Training:
         return self._correction.around(lambda: self._calls.fit(arrays, round), arrays)
 
     def _evaluate(self) -> dict[str, float]:
+        """Let the client evaluate the current parameters. Returns its metrics with their number of
+        examples, or {} without examples. Before the first fit, the client is told round 1.
+        """
         result = self._calls.evaluate(self.parameters.for_client(), max(1, self._round))
         if not result.count:
             return {}

@@ -4,16 +4,20 @@ They use a local socket, with one JSON object per line. The key `kind` names the
 Windows, a message that passes file descriptors lists them in `handles` (`gossipd.system.channels`).
 Tensors are in segments (`gossipd.script.transport.segments`).
 
+A round goes like this: the learner sends `turn`, and the script trains and sends `done`. The
+learner answers with `write`, and the script with `written`. The next `turn` brings the mixed model.
+
 Messages from the script:
 - hello: see `gossipd.script.transport.handshake`;
-- folder, with a file descriptor: how a library saves the model (`gossipd.exports.archive`);
+- folder, with a file descriptor: describes the folder in which a library such as transformers saves
+  the model, so that an export can have the same files (`gossipd.exports.archive`);
 - ready: the initial weights are in the segment `model`;
 - step: a report of progress. `steps` is the number of steps of the turn that are done;
 - done: the turn is over. Its fields are listed below;
-- left: a script of several processes sends this in place of the next `done`, if it ends during an
-  overlap. It has the field `ends`;
-- written: the answer to `write`. `gradient` is true if the mean gradient was written too, and
-  `optimizer` is the optimizer's kind (`gossipd.script.correction.step_scale`);
+- left: the script has ended during an overlap, and drops that overlap's steps. Only a script of
+  several processes sends this, in place of the next `done`. Its field `ends` is true;
+- written: the answer to `write`. For `scaffold`, `gradient` is true if the turn's mean gradient was
+  written too, and `optimizer` is 'sgd', 'adaptive' or '' (`gossipd.script.correction.step_scale`);
 - undone: the answer to `undo`;
 - figures: the answer to `evaluate` (`gossipd.script.metrics.evaluations`).
 
@@ -25,16 +29,23 @@ The fields of `done`:
 - `finite`: whether all weights are finite;
 - `ends`: whether the script trains no further;
 - `samples`: the size of the training set from now on, or 0 if the size is unchanged;
-- `share`: the factor by which the learning rate was multiplied in this turn;
-- `momentum`: the optimizer's momentum factor, if its momentum is replaced; else 0;
-- `sizes`, if the learner has a guard: norms of the parameters' `change`, of the optimizers'
-  `moments`, and of BatchNorm's `statistics` and `mixed_statistics`. Its key `rate` is the mean
-  learning rate times the square root of the number of trained values. Daemons of 0.4.0 judge a turn
-  by `sizes` and `first_loss`;
-- `judged`: whether the script's guard had losses to judge the turn by;
-- `discarded`: how many steps the guard has discarded. They are not counted in `steps`;
-- `finding`: '' normally, 'worse' if the model got worse, 'moments' or 'statistics' if these were
-  repaired, and 'unknown' if a suspicion stayed undecided.
+- `share`: the factor by which rounds by the clock have multiplied the learning rate; else 1;
+- `momentum`: with the algorithm `qg-dsgdm`, SGD's setting `momentum`, such as 0.9; else 0.
+
+The further fields of `done` are for the guard, which has one part in the script and one in the
+learner:
+- `sizes`: the numbers by which the learner judges the turn, or null. Daemons of 0.4.0 use only
+  these and `first_loss`. The keys are:
+  - `change`: the distance by which the turn has moved the parameters;
+  - `moments`: a norm of the optimizers' second moments;
+  - `statistics`, `mixed_statistics`: the norm of BatchNorm's running statistics now, and right
+    after the last mixing;
+  - `rate`: the expected length of a step, which is the mean learning rate times the square root of
+    the number of trained values;
+- `judged`: whether the script's part has judged the turn by its losses;
+- `discarded`: how many steps the script's part has discarded. They are not counted in `steps`;
+- `finding`: '' normally; 'worse' if steps had made the model worse; 'moments' or 'statistics' if
+  these were repaired; and 'unknown' if a suspicious loss or update could not be judged.
 
 Messages from the learner:
 - welcome, with the segments: see `gossipd.script.transport.handshake`;
@@ -48,10 +59,12 @@ Messages from the learner:
 - say: print the text in `reason` for the script's owner;
 - finish: the job has ended, and `reason` says why.
 
-The messages turn, undo, evaluate and finish have a field `model`, the version of the model in
-shared memory. If the script does not have that version yet, it loads the values in `changed`, a
-list of ranges [start, stop]. If `replace` is true, the script loads the whole model, and its own
-steps since `done` are dropped. `joint` says whether that model is an averaged one.
+The messages turn, undo, evaluate and finish also describe the weights in the segment `model`:
+- `model`: a number that identifies these weights. If it is new to the script, the script loads
+  them before it handles the message;
+- `changed`: the ranges [start, stop] of the flat vector to load;
+- `replace`: if true, the script loads the whole vector instead, and drops its steps since `done`;
+- `joint`: whether these weights are an averaged model.
 
 A script and its daemon may have different releases of gossipd. So each new field must be optional.
 """
@@ -67,11 +80,11 @@ from typing import Any
 
 from gossipd.system import channels
 
-VERSION = 3
+VERSION = 3  # of this protocol; the hello has it
 READ_BYTES = 1 << 16
 # The names and shapes of 100,000 tensors take about 10 MB.
 MAX_LINE_BYTES = 64 << 20
-MAX_SEGMENTS = 8
+MAX_SEGMENTS = 8  # the most file descriptors that one read accepts
 
 Message = dict[str, Any]
 
@@ -115,7 +128,7 @@ class JsonChannel:
         self.segments: list[int] = []
         """File descriptors that arrived; the receiver has to close them."""
         self.other_pid = 0
-        """The other process, from its hello or welcome. Windows needs it for segments."""
+        """The other process's id, from its hello or welcome. Windows needs it to pass segments."""
         self._sock = sock
         self._buffer = bytearray()
 
@@ -131,6 +144,8 @@ class JsonChannel:
 
     def send(self, kind: str, *, segments: Sequence[int] = (), **fields: Any) -> None:
         """Send one message. Raises ChannelClosed, or OSError if Windows refuses the segments."""
+        # On Windows, the segments go into the message as handles. Elsewhere there are no handles,
+        # and `channels.send` attaches the file descriptors to the message's first bytes.
         if handles := channels.give_handles(segments, self.other_pid):
             fields["handles"] = handles
         data = memoryview(json.dumps({"kind": kind, **fields}).encode() + b"\n")

@@ -6,8 +6,12 @@ of the script's gradients, and hands their mean to the learner after each turn. 
 with the next correction and lookahead (`learner.algorithms.scaffold`). The correction is added in
 the pre-hook of the innermost optimizer, so after accumulation, unscaling and clipping.
 
-Each parameter has a *slot* with its sum, and the slots of one bucket form a *bundle*. The sums are
-stored in one of two ways:
+A turn calls `begin_turn`, then `_correct` and `after_step` around each step, and last `write_mean`.
+With torch.distributed, a script has several processes, and only the first gets the shared memory.
+
+A `Bucket` lays out several tensors in one flat tensor: `gather` copies them there, and `scatter`
+copies them back. Each parameter has a *slot* with its sum, and the slots of one bucket form a
+*bundle*. The sums are stored in one of two ways:
 - *in place*: they are views of the shared memory, which saves a copy of the model's size. That is
   possible for a single process on the CPU without overlap. Between `write_mean` and the next
   `begin_turn`, the memory belongs to the learner, and steps are neither added up nor corrected;
@@ -62,8 +66,8 @@ class _Bundle:
     bucket: Bucket
     slots: list[_Slot]
     total: Tensor  # float32; the slots' sums are views of it
-    # True if `total` counts as zero. The next step clears it, when its pieces are in the cache
-    # anyway.
+    # True if `total` counts as zero, but still has old values. The next step zeroes it, which saves
+    # a pass over the memory.
     is_stale: bool = False
     correction: Tensor | None = None  # flat like `total`, in bfloat16; None stands for zeros
     # A flat buffer for the gradients, and each slot's view of it. For small tensors on the CPU,
@@ -98,11 +102,13 @@ class GradientCorrection:
         self, optimizers: Optimizers, parameters: Callable[[], Sequence[Tensor]], ranks: Ranks
     ) -> None:
         """`parameters` returns the exchanged parameters, in the order of the shared vector."""
-        self.step_factor = 1.0  # multiplies the steps that are corrected
-        self.optimizer_kind = ""  # in the last turn (`gossipd.script.correction.step_scale`)
+        self.step_factor = 1.0  # multiplies the length of each corrected step; the learner sets it
+        # For the learner's choice of that factor: "sgd" or "adaptive", as of the last turn; '' if
+        # steps cannot be shortened by the learning rate.
+        self.optimizer_kind = ""
         self._optimizers = optimizers
         self._has_sparse_gradients = False
-        self._rates = ScaledRates()
+        self._rates = ScaledRates()  # applies `step_factor` to the learning rates during a step
         self._parameters = parameters
         self._ranks = ranks
         self._slots: dict[int, _Slot] = {}  # by the id of the weight; empty after `end`
@@ -130,7 +136,8 @@ class GradientCorrection:
         if must_leave_shared_memory or has_other_weights:
             with torch.inference_mode(False), torch.no_grad():  # later steps change the sums
                 self._make_slots(weights, in_place)
-        # Unless the sums are in place, `write_mean` has begun new ones. Keep their values.
+        # Unless the sums are in place, `write_mean` has begun new sums. They have the steps of an
+        # overlap by now, which count for this turn. So keep them.
         has_sums_of_overlap = self._is_mean_written and not self._is_in_place
         if not has_sums_of_overlap:
             self._clear_sums()
@@ -143,14 +150,17 @@ class GradientCorrection:
             self._load(shared, weights)
 
     def write_mean(self, out: memoryview | None) -> bool:
-        """Write the mean gradient, float32, and begin a new sum. Returns False without a step."""
+        """Write the mean gradient to `out`, float32, and begin a new sum. Returns False, and writes
+        nothing, if no process has added up a step.
+        """
         # `_correct` has counted every step. Subtract the steps that GradScaler has skipped.
         for optimizer, skipped in self._skipped.items():
             count = int(skipped)
             for slot, _ in self._slots_of(optimizer):
                 slot.steps -= count
         has_steps = not self._ranks.all(all(slot.steps <= 0 for slot in self._slots.values()))
-        # `end` has removed the slots if the guard has interfered. Such a turn keeps the last kind.
+        # There are no slots if `end` was called in this turn, as when the guard has discarded
+        # steps. Such a turn says nothing about the optimizer, so the last kind stays.
         if self._slots:
             self.optimizer_kind = self._kind() if has_steps else ""
         if has_steps:
@@ -163,7 +173,7 @@ class GradientCorrection:
         return has_steps
 
     def end(self) -> None:
-        """Leave the gradients as they are until the next turn, and free the memory."""
+        """Drop the sums, and neither add up nor correct gradients until the next `begin_turn`."""
         self._rates.restore()
         self._slots = {}
         self._bundles = []
@@ -175,7 +185,9 @@ class GradientCorrection:
         self._hooks.before_step(optimizer)
 
     def after_step(self) -> None:
-        """Restore the learning rates, and take the lookahead back from values that are fixed."""
+        """Restore the learning rates. Take the lookahead back from each value that the optimizer
+        has left unchanged, because the script keeps that value fixed.
+        """
         self._rates.restore()
         while self._lookaheads:
             self._lookaheads.pop().take_back()
@@ -194,7 +206,8 @@ class GradientCorrection:
         """Add the optimizer's gradients to their sums, and then the correction to the gradients."""
         import torch
 
-        # The script may have created an optimizer with a line search since it attached.
+        # An optimizer with a line search, such as LBFGS, needs the true gradients of its loss. The
+        # script may have created one since it attached.
         if not self._slots or searches_line(optimizer):
             return
         if self._is_in_place and self._is_mean_written:  # the learner uses the shared memory now
@@ -207,7 +220,8 @@ class GradientCorrection:
         # reading the flag would wait for the GPU.
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             self._skipped[optimizer] = (found_inf > 0).int() + self._skipped.get(optimizer, 0)
-        # Dense gradients of the same sign and dtype can be one flat tensor.
+        # Group the dense gradients, so that each group can be one flat tensor. The sign is −1 for a
+        # parameter that is maximized: its sum and correction are those of the negated objective.
         by_sign_and_dtype: dict[tuple[int, Any], dict[_Slot, Tensor]] = {}
         for slot, sign, gradient in trained:
             slot.steps += 1
@@ -241,6 +255,8 @@ class GradientCorrection:
         fits_workspace = dtype == bundle.bucket.dtype and all(
             type(part) is torch.Tensor for part in slot_gradients
         )
+        # Both ways copy the gradients into a flat tensor, correct that, and copy them back. The
+        # first way is faster, and needs a plain gradient for every slot.
         if bundle.workspace is not None and fits_workspace:
             flat, views = bundle.workspace
             torch._foreach_copy_(views, present)
@@ -273,6 +289,7 @@ class GradientCorrection:
         if (found_inf := getattr(optimizer, "found_inf", None)) is not None:
             unscaled_flat = torch.where(found_inf.to(flat.device) > 0, 0.0, unscaled_flat)
         self._look_ahead(bundle, unscaled_flat, parts)
+        # On the CPU, `pieces` cuts a tensor into views that fit into the cache.
         gradient_pieces = pieces(flat)
         unscaled_pieces = gradient_pieces if unscaled_flat is flat else pieces(unscaled_flat)
         correction_pieces = None if correction is None else pieces(correction)
@@ -303,8 +320,9 @@ class GradientCorrection:
         lookahead = Lookahead(bundle.bucket, [slot.weight if slot else None for slot in due])
         shared_weight = bundle.slots[0].shared_weight
         if shared_weight is not None and len(due) == 1 and flat.is_cpu:
-            # `take_back` needs the old weight and this gradient, and copies of a large weight are
-            # costly. In place, they need no copies: the shared model has the old weight, and the
+            # This is one large weight with its sum in place. To take the lookahead back after the
+            # step, `Lookahead` usually copies the old weight and its shift. `Lasting` gives it two
+            # tensors that outlast the step instead: the shared model has the old weight, and the
             # sum will equal this first gradient.
             lookahead.add(flat, gradient, Lasting(shared_weight.view(-1), bundle.total))
         else:
@@ -325,6 +343,7 @@ class GradientCorrection:
     # The memory.
 
     def _make_slots(self, weights: Sequence[Tensor], in_place: Segments | None) -> None:
+        """Make new slots and bundles, with the sums in the segments `in_place` if possible."""
         import torch
 
         self.end()
@@ -347,6 +366,8 @@ class GradientCorrection:
         # All buckets of one dtype share a workspace, because they are corrected in order.
         workspaces: dict[Any, Tensor] = {}
         pairs = ((local_shard(slot.weight), slot) for slot in self._slots.values())
+        # A batch has tensors of one device and dtype. On the CPU, small tensors share a batch of at
+        # most PIECE_VALUES values, and a larger tensor is alone.
         for parts, slots in batches(pairs, max_on_host=PIECE_VALUES):
             bucket = Bucket(parts)
             # In place, the slots' sums are adjacent in the shared memory, so this returns a view.
@@ -383,9 +404,11 @@ class GradientCorrection:
         """Take this process's shards of the correction and the lookahead."""
         import torch
 
+        # The first half of `parts` is the correction, and the second half is the lookahead.
         parts = _split_vector(shared, torch.bfloat16, [*weights, *weights])
 
         def own(parts: Sequence[Tensor | None]) -> Iterator[tuple[Tensor, _Slot]]:
+            """Broadcast the parts from the first process, and yield this process's shards."""
             pairs = zip(weights, parts, strict=True)
             for weight, shard in own_shards(pairs, self._ranks, torch.bfloat16):
                 yield shard, self._slots[id(weight)]
@@ -435,16 +458,19 @@ class GradientCorrection:
         replicated = []
         for slot in self._slots.values():
             assert slot.total is not None
-            if hasattr(slot.weight, "to_local"):  # FSDP2 has averaged the gradients already
+            # A DTensor's gradients were already averaged by FSDP2, so its shards are only gathered.
+            if hasattr(slot.weight, "to_local"):
                 sharded = torch.zeros_like(slot.weight.detach(), dtype=torch.float32)
                 local_shard(sharded).copy_(slot.total)
                 yield slot, self._ranks.whole(sharded).cpu(), slot.steps
             else:
                 replicated.append((slot.total, slot))
+        # Each process has the whole of every other weight. Add up their sums.
         for totals, slots in batches(replicated, max_on_host=MAX_VALUES):
             bucket = Bucket(totals)
             flat = bucket.gather(totals, torch.float32)
-            # With ZeRO, only one process steps each weight. So the steps are added up too.
+            # Add up the numbers of steps too. The mean is then right if all processes step a
+            # weight, as with DDP, and if only one does, as with ZeRO.
             steps = torch.tensor([slot.steps for slot in slots], device="cpu")
             self._ranks.add_up(flat)
             self._ranks.add_up(steps)

@@ -11,12 +11,12 @@ of data and a restart of the learning rate all cause a jump. An inquiry tells th
 
 Rules kept here:
 - this module has no tensors and no I/O. It takes losses, and computes the inquiry's next stage;
-- only stage 2 costs a healthy script steps;
-- a loss that has been 0 or negative may not measure an error. For example, the loss of a policy
-  gradient jumps with each reward. Later losses of about the jump's size are then only further
-  rewards. So a higher loss counts as harm only if its size is far from the jump's;
-- a hard example or a rare class may multiply a converged loss, and still has to be learnt. So a
-  higher loss counts only if that loss, or the jump, is large even for an untrained model;
+- a healthy script loses steps only in stage 2, whose steps on the good model are thrown away;
+- if an earlier loss was 0 or negative, a higher loss counts as harm only if its size is far from
+  the jump's. Such a loss may not measure an error: that of a policy gradient jumps with each
+  reward, so later losses of about the jump's size are only further rewards;
+- a loss up to MIN_SCALE is no harm, unless the jump was large even for an untrained model. A hard
+  example or a rare class may multiply a converged loss, and still has to be learnt;
 - a rare class with a large class weight causes large jumps, and discarding each of its batches
   would ruin the run. So after the guard has undone one jump that a class weight can explain,
   further such jumps are *recurring*. Their size is ignored, and only the losses after them count.
@@ -71,7 +71,7 @@ class Stage(enum.Enum):
 class LossHistory:
     """The recent losses of a script, without those of discarded steps."""
 
-    max_weighted = MAX_WEIGHTED
+    max_weighted = MAX_WEIGHTED  # the subclass for gradient norms overrides it
 
     def __init__(self) -> None:
         self.first: float | None = None  # the first finite loss, usually of the untrained model
@@ -93,7 +93,9 @@ class LossHistory:
         self._is_turn_start = True
 
     def forget_turn(self) -> None:
-        """The turn's steps are discarded. No-op: its losses soon leave the history anyway."""
+        """Note that the turn's steps are discarded. Only the subclass for gradient norms needs
+        this: losses soon leave the history anyway.
+        """
 
     def add(self, loss: float) -> None:
         """Remember a loss, if it is finite."""
@@ -112,7 +114,8 @@ class LossHistory:
         if not losses or loss <= max(losses):
             return False
         usual = median(losses)
-        # For example, after 0.4, 0.5 and 0.4, a loss above 0.5 + JUMP * 0.4 is a jump.
+        # The margin above the largest loss is JUMP times the losses' spread or their median,
+        # whichever is larger. After 0.4, 0.5 and 0.4, a loss above 0.5 + JUMP * 0.4 is a jump.
         return loss - max(losses) > JUMP * max(max(losses) - usual, abs(usual))
 
     def on_undone(self, jump: float) -> None:
@@ -125,7 +128,9 @@ class LossHistory:
         return self._has_undone_weighted and jump <= self.max_weighted
 
     def was_first_a_jump(self, loss: float) -> bool:
-        """Check whether this is the second loss, and far below the first one."""
+        """Check whether the run's first loss was a jump. It had nothing to be compared with, so
+        this shows only if the second loss, `loss`, is far below it.
+        """
         return len(self._recent) == 1 and self._recent[0] > JUMP * max(abs(loss), MIN_SCALE)
 
 
@@ -144,11 +149,12 @@ class Inquiry:
 
         - `earlier_losses`: the losses of good models;
         - `jump`: the loss that opened the inquiry, or None if a large update opened it;
-        - `has_bad_momentum`: the optimizer still has the momentum of an earlier accident.
+        - `has_bad_momentum`: the optimizer still has the momentum of steps that were discarded;
+        - `is_recurring`: the result of `LossHistory.is_recurring` for the jump.
         """
         self.stage = Stage.WATCH
         self.jump = jump
-        # The suspected model's losses in stage 1.
+        # The suspected model's losses in stage 1, and those that stage 3 has found harmless.
         self.watched: list[float] = []
         self._earlier_losses = list(earlier_losses)
         self._has_bad_momentum = has_bad_momentum
@@ -158,7 +164,7 @@ class Inquiry:
 
     @property
     def is_single_batch(self) -> bool:
-        """Whether the peak loss is far above the latest one, so that one batch has caused it."""
+        """Whether one bad batch explains the jump: the loss has fallen far below its peak since."""
         if self.jump is None or not self.watched:
             return False
         return max(self.jump, *self.watched) > MAX_RATIO * abs(self.watched[-1])
@@ -176,16 +182,16 @@ class Inquiry:
 
     @property
     def accepted(self) -> list[float]:
-        """The losses that count as usual if the steps are kept."""
+        """The losses to add to the history if the steps are kept."""
         return self.watched if self.jump is None else [self.jump, *self.watched]
 
     def add(self, loss: float, *, steps_left: int, is_latest: bool, is_due: bool) -> None:
         """Take the loss that `stage` has asked for; infinity stands for NaN.
 
-        `steps_left` is the number of further steps that the script can take. `is_latest` is true if
-        the loss belongs to the script's latest step. Losses may be read late, and the script can
-        switch its model only after its latest step. `is_due` is true if the turn would end now, and
-        waits only for the inquiry.
+        - `steps_left`: the number of further steps that the script can take for this inquiry;
+        - `is_latest`: true for the loss of the script's latest step. Losses may be read several at
+          a time, and stage 2 must not begin while losses of the suspected model are still to come;
+        - `is_due`: true if the turn would end now, and waits only for the inquiry.
         """
         match self.stage:
             case Stage.WATCH:
@@ -209,13 +215,14 @@ class Inquiry:
             case Stage.CONFIRM:
                 if self._is_worse(loss):
                     self.stage = Stage.WORSE
-                elif self._may_show_late and steps_left:  # this batch may have been an easy one
+                elif self._may_show_late and steps_left:  # stay in CONFIRM for another batch
                     self.watched.append(loss)
                 else:
                     self.stage = Stage.KEEP
 
     @property
     def _may_show_late(self) -> bool:
+        """Whether an extreme jump has been watched too briefly to rule out harm."""
         return self.is_extreme and len(self.watched) < EXTREME_WATCHED_STEPS
 
     def conclusion(self) -> Stage:
@@ -227,8 +234,8 @@ class Inquiry:
         has_passed_comparison = self._comparison_number > 1
         if has_passed_comparison or (self.watched and not self._is_worse(self.watched[-1])):
             return Stage.KEEP
-        # The loss is worse, and nothing was compared. A change of the data would have left the loss
-        # near the jump, so a loss far from the jump is taken as harm.
+        # The latest loss, if any, is worse, but the good model was never tried. If only the data
+        # had changed, the loss would have stayed near the jump. So a loss far from it is harm.
         if self.watched and self._earlier_losses and self._is_far_from_jump(self.watched[-1]):
             return Stage.WORSE
         return Stage.UNKNOWN
@@ -250,8 +257,8 @@ class Inquiry:
             self.stage = Stage.GOOD
 
     def _is_rate_ruled_out(self) -> bool:
-        """Check whether to skip the test of the learning rate (GOOD_AFTER_STEP). The test proves
-        nothing if a single batch has caused the jump, or if bad momentum would spoil the step.
+        """Check whether to skip the test of the learning rate (GOOD_AFTER_STEP). It is needless if
+        a single batch has caused the jump, and misleading if bad momentum would spoil its step.
         """
         return self.is_single_batch or self._has_bad_momentum
 
@@ -263,8 +270,9 @@ class Inquiry:
         self.stage = Stage.KEEP if is_over else Stage.GOOD
 
     def _limit(self) -> float:
-        """Return the largest loss that noise can explain: the largest good loss plus a margin. The
-        margin is the spread of the good losses, or more if only a few are known.
+        """Return the largest loss that noise can explain: the largest loss of a good model plus a
+        margin. The margin is that loss's distance from the median. Few losses show little spread,
+        so with n losses it is at least 1/n of the largest.
         """
         losses = self._earlier_losses + self._good_losses
         if not losses:
@@ -276,6 +284,7 @@ class Inquiry:
 
     def _is_worse(self, loss: float) -> bool:
         """Check whether a loss shows that its model is worse than the good models."""
+        # The rules at the top of this module explain the exceptions for small and negative losses.
         is_jump_moderate = (self.jump or 0.0) <= JUMP * MIN_SCALE
         if loss <= MIN_SCALE and (self._is_recurring or is_jump_moderate):
             return False
@@ -287,7 +296,9 @@ class Inquiry:
 
 
 def is_extreme(loss: float, usual: float) -> bool:
-    """Check whether a loss is far beyond what a hard batch causes."""
+    """Check whether a loss is far beyond what a hard batch causes. Such a batch may reach MAX_RATIO
+    times the `usual` loss, so an extreme loss is higher by that factor again.
+    """
     return loss > max(MAX_RATIO**2 * usual, JUMP * MIN_SCALE)
 
 

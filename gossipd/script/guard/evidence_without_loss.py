@@ -6,6 +6,11 @@ parameters called `loss` that it inherits from `evidence` hold squared norms her
 see the gradients either, `StepInquiry` uses the squared lengths of the steps: after an accident,
 the steps lead back towards the good model. Neither has tensors or I/O.
 
+From `evidence` come JUMP, the factor by which a suspicious value exceeds the usual ones, and
+MIN_SCALE, below which a value counts as small. An `Inquiry` there has three lists of values:
+`_earlier_losses` from before the jump, `watched` from the suspected model since then, and
+`_good_losses` from a trial step with the good model. `_limit` is the most that noise can explain.
+
 This evidence is weaker than losses. A gradient also grows when a model leaves a plateau, and a
 model with dead or saturated units has a small gradient. Hence the rules:
 - a gradient is a jump only if it is also far above the gradients of earlier turns, which include
@@ -62,7 +67,7 @@ class ChangeHistory:
         # The distance from the good model after the first step, and after the second step.
         self._first_distances: list[float] = []
         self._recent: deque[float] = deque(maxlen=RECENT_TURNS)  # each recent turn's change
-        self._turns_since_discard = math.inf
+        self._turns_since_discard = math.inf  # infinite until the first discard
 
     @property
     def _is_first_turn(self) -> bool:
@@ -91,12 +96,14 @@ class ChangeHistory:
         self._first_distances.clear()
 
     def is_large(self, change: float, norm: float) -> bool:
-        """Check whether a change of weights with this `norm` is far above the recent ones."""
+        """Check whether a turn's `change` is far above the recent changes. `norm` is the weights'
+        norm, which stands for the usual change in the first turn.
+        """
         usual = max(self._recent, default=max(norm, MIN_SCALE))
         return change > JUMP * max(usual, MIN_CHANGE * norm)
 
     def movement(self, change: float, norm: float) -> Movement:
-        """Classify a change of weights with this `norm`."""
+        """Classify a turn's `change`. `norm` is the weights' norm."""
         scale = max(norm, MIN_SCALE)
         if self.is_large(change, norm) and change > GROSS_CHANGE * norm:
             return Movement.WRECKED if change > JUMP * scale else Movement.FAR
@@ -107,26 +114,28 @@ class ChangeHistory:
         self, change: float, norm: float, *, steps: int, has_gradients: bool
     ) -> StepInquiry | None:
         """Open an inquiry into the large `change` of a turn with `steps` steps, or return None if
-        the change has a harmless explanation.
+        the change has a harmless explanation. `has_gradients` is true if the guard has seen the
+        turn's gradient norms.
         """
         if not self._is_first_turn:
             # With gradients, `GradientInquiry` judges the turn. Without them, a warm-up or a
             # restart of the learning rate explains a change of up to the weights' whole norm.
             is_explained = has_gradients or change <= max(norm, MIN_SCALE)
         elif self.needs_distance:
-            is_explained = True  # one step can be compared with nothing
+            is_explained = True  # the first turn has had one step, so nothing can be compared
         else:
-            # A new model may have a long way to go. Then its first step is long, and its second
-            # step adds at least half as much. If the second step adds less, the first batch was
-            # bad. Gradients cannot show that, because there is no earlier gradient to compare with.
-            # Otherwise the first step shows the usual length of a step.
+            # In the first turn, a long first step may be healthy: a new model may have far to go.
+            # But then the second step adds at least half as much. If it adds less, the first batch
+            # was bad. Gradients cannot show that, because no gradient came before the first.
             first, second = self._first_distances
             is_first_bad = first > max(norm, MIN_SCALE) and second < 1.5 * first
+            # A healthy first step shows the usual length, so `steps * first` is the usual change.
             is_explained = not is_first_bad and (has_gradients or change < JUMP * steps * first)
         if is_explained:
             return None
-        # A model that leaves a plateau may look wrecked. Unlike an accident, that happens again
-        # after a discard. So soon after a discard, a change counts only as FAR.
+        # Soon after a discard, a change counts only as FAR, because WRECKED would be discarded
+        # again. An accident seldom repeats, but a healthy model that leaves a plateau does the same
+        # large move each time.
         is_repeated = self._turns_since_discard < RECENT_TURNS
         movement = Movement.FAR if is_repeated else self.movement(change, norm)
         usual = max(self._recent, default=0.0)
@@ -136,7 +145,7 @@ class ChangeHistory:
 class GradientHistory(LossHistory):
     """The recent gradients of a script, and the largest one of each turn."""
 
-    max_weighted = MAX_WEIGHTED**2
+    max_weighted = MAX_WEIGHTED**2  # the largest jump that a class weight explains, squared
 
     def __init__(self) -> None:
         super().__init__()
@@ -148,22 +157,26 @@ class GradientHistory(LossHistory):
         self._peaks.append(0.0)
 
     def forget_turn(self) -> None:
-        self._peaks[-1] = 0.0
+        self._peaks[-1] = 0.0  # the turn's steps are discarded, so their peak is no usual value
 
     def add(self, loss: float) -> None:
-        if 0 < loss < math.inf:  # a batch without any reward says nothing about the scale
+        # A gradient of 0 says nothing about the usual size. Reinforcement learning has such
+        # gradients for batches without a reward.
+        if 0 < loss < math.inf:
             super().add(loss)
             self._peaks[-1] = max(self._peaks[-1], loss)
 
     def is_jump(self, loss: float) -> bool:
-        # The values are squared norms, so the factor JUMP is squared too.
+        # A jump is far above the peaks of all remembered turns, and extreme beside the recent
+        # values. These are squared norms, so the factor JUMP is squared too.
         if not self.losses or loss <= JUMP**2 * max(MIN_SCALE, *self._peaks):
             return False
         return is_extreme(loss, median(self.losses))
 
     def was_first_a_jump(self, loss: float) -> bool:
-        # A healthy run's first gradients may fall quickly, so the first one must be larger than a
-        # first loss to count as a jump.
+        # The base class checks whether the run's first value is JUMP times this second value. A
+        # healthy run's first gradients may fall quickly, so the test is stricter here: the second
+        # value counts as at least JUMP * MIN_SCALE.
         return loss > 0 and super().was_first_a_jump(max(loss, JUMP * MIN_SCALE))
 
 
@@ -180,14 +193,18 @@ class GradientInquiry(Inquiry):
         *,
         is_recurring: bool = False,
     ) -> None:
-        """`earlier` has the values before the jump. It is empty if the run began with the jump."""
+        """`earlier` has the values before the jump. It is empty if the run began with the jump.
+        `is_recurring` is true if a class weight explains both this jump and an earlier, undone one.
+        """
         super().__init__(earlier, jump, is_recurring=is_recurring)
         self.movement = movement
         """How far the suspected model has moved. The guard keeps this up to date."""
 
     @property
     def is_single_batch(self) -> bool:
-        if not self._earlier_losses:  # a stricter test, as in `was_first_a_jump`
+        """Whether one bad batch explains the jump, because the values have fallen far since."""
+        # At a run's start, healthy gradients fall quickly too. So there the jump must be extreme.
+        if not self._earlier_losses:
             return bool(self.watched) and is_extreme(self.jump, max(self.watched))
         return super().is_single_batch
 
@@ -197,16 +214,19 @@ class GradientInquiry(Inquiry):
 
     @property
     def accepted(self) -> list[float]:
-        if not self._earlier_losses and not self.is_single_batch:
-            return super().accepted
+        """The values to add to the history if the steps are kept."""
+        if not self._earlier_losses and not self.is_single_batch:  # the run's start was healthy
+            return super().accepted  # the jump and all watched values
         # Keep the jump out of the history. A bad record does no harm at a learning rate of 0, as in
         # a warm-up, and must still look like a jump in the next epoch.
         return self.watched[-1:]
 
     def conclusion(self) -> Stage:
+        """Return how the inquiry ends if no further step comes."""
         stage = super().conclusion()
         if not any(self._earlier_losses) and not self._good_losses:
-            # Nothing was compared, and a healthy fit from small weights looks wrecked too.
+            # No value above 0 is known of a good model, so never discard. Even WRECKED proves
+            # nothing here: healthy training from small weights also moves many times their norm.
             return Stage.KEEP if stage is Stage.KEEP else Stage.UNKNOWN
         return Stage.WORSE if stage is Stage.UNKNOWN and self._is_wrecked() else stage
 
@@ -224,6 +244,7 @@ class GradientInquiry(Inquiry):
         if not has_moved and not self.is_single_batch:
             return False
         limit = max(self._limit(), MIN_SCALE) if self._is_recurring else self._limit()
+        # One large gradient proves little, so the last few must all exceed the limit.
         return min(loss, *self.watched[-WATCHED_STEPS:]) > limit
 
 
@@ -254,13 +275,13 @@ class StepInquiry(GradientInquiry):
         """Return the squared length of a step that has ended at `distance` from the good model. For
         a step of the suspected model, only the part that leads back to the good model counts.
         """
-        if self.stage is Stage.GOOD:
+        if self.stage is Stage.GOOD:  # the step began at the good model
             return distance * distance
         back = max(0.0, self._distance - distance)
         self._distance = distance
         return back * back if math.isfinite(distance) else math.inf
 
     def _is_rate_ruled_out(self) -> bool:
-        # If the learning rate were the cause, the good model's step in the stage GOOD would have
-        # been long too. So no further test is needed.
+        # Skip the extra step that tests the learning rate. If the rate were the cause, the good
+        # model's step in the stage GOOD would have been long too.
         return True

@@ -10,6 +10,9 @@ does not get the turn's weights while an inquiry is open. The next turn is short
 steps. A plain `Inquiry` judges losses. Without losses, a `GradientInquiry` judges gradient norms,
 and a `StepInquiry` the lengths of steps.
 
+An inquiry's stage says which model it needs next: the suspected one in WATCH and CONFIRM, and the
+good one in GOOD and GOOD_AFTER_STEP. It ends with KEEP, WORSE (discard) or UNKNOWN (keep).
+
 Example: the losses are 0.4, 0.5, 0.4 and then 900, which opens an inquiry. The next three losses
 are about 8. The guard loads the good model, whose loss on the next batch is 0.4. It brings the
 suspected model back, whose loss is still 8. So it discards the turn's steps, and the script goes on
@@ -17,11 +20,12 @@ from the good model.
 
 Rules kept here:
 - without a suspicion, nothing is changed, and no step is moved to another turn;
+- with torch.distributed, all processes of the script decide on the same numbers, so they do the
+  same collective operations;
 - losses that are on a GPU or in several processes are slow to read, so they are read at the end of
   a turn. They are read after each step only during an inquiry and in the last steps of the run;
-- all processes decide on the same numbers, so they do the same collective operations;
-- a script may expect exactly the run's steps. It is asked for more only if its very last steps have
-  changed the model or its statistics grossly, and nothing else can decide.
+- an inquiry normally stops at the run's last step, because a script may expect exactly the run's
+  steps. It goes beyond only for an undecided gross change, or for suspected running statistics.
 """
 
 from __future__ import annotations
@@ -59,13 +63,13 @@ FINAL_STAGES = (Stage.KEEP, Stage.WORSE, Stage.UNKNOWN)
 class _Turn:
     """What the guard knows of the current turn."""
 
-    attachment: Attachment
+    attachment: Attachment  # the connection to the learner; its shared memory has the good model
     norm: float  # the norm of the parameters at the turn's beginning
-    statistics: RunningStatistics
-    earlier_losses: list[float]  # the losses of earlier turns
+    statistics: RunningStatistics  # suspects BatchNorm's after a jump; the next step decides
+    earlier_losses: list[float]  # the history at the turn's beginning; empty in the first turn
     checked_steps: int = 0  # the turn's number of steps at the last check
     has_loss: bool = False  # whether the script has reported a loss in this turn
-    is_change_judged: bool = False
+    is_change_judged: bool = False  # `_judge_change` runs only once, even if the turn is extended
     # False once the weights have a NaN or an infinity. The guard then stops judging the turn,
     # because the learner discards it anyway.
     is_finite: bool = True
@@ -92,6 +96,7 @@ class ScriptGuard:
         self._recovery = recovery
         self._ranks = ranks
         self._turn: _Turn | None = None
+        # Collects the steps' losses or gradient norms, which stay on their device until `_read`.
         self._signals = StepSignals(recovery.gradient_norms, ranks)
         # The recent values with which a new value is compared. It is replaced by a
         # `GradientHistory` if the script reports no losses.
@@ -125,7 +130,9 @@ class ScriptGuard:
         self._recovery.find_optimizers()
 
     def end_turn(self, change: float | None = None) -> None:
-        """Reset the turn's state. `change` is None if the learner does not get the weights."""
+        """Reset the turn's state. `change` is the turn's change, or None if the learner does not
+        get its weights: the turn is abandoned, or all its steps were discarded.
+        """
         if change is not None:
             self._turn_changes.add(change)
         self._turn = None
@@ -151,13 +158,14 @@ class ScriptGuard:
         # has skipped are subtracted only when they become known.
         self._signals.add_steps(max(1, steps - turn.checked_steps))
         turn.checked_steps = steps
-        # The first turn has no earlier turn to compare with, so its first steps are measured.
+        # The first turn has no earlier turn to compare with. So measure the second moments after
+        # its first step, and the change after its first two steps. Later, these lines do nothing.
         self._recovery.measure_first_step()
         if self._turn_changes.needs_distance:
             self._turn_changes.add_distance(self._change(turn))
         # Near the run's end, a later check would leave no steps for an inquiry.
         needs_check = self.is_waiting or turn_left <= 0 or run_left <= MAX_EXTRA_STEPS
-        if not needs_check and not self._signals.is_free_to_read:
+        if not needs_check and not self._signals.is_free_to_read:  # reading would be slow
             return
         # First check: the loss of each step since the last reading.
         steps_left = self._steps_left(turn, turn_left, run_left)
@@ -216,8 +224,9 @@ class ScriptGuard:
         return isinstance(self._history, GradientHistory)
 
     def _has_gradients(self, turn: _Turn) -> bool:
-        """Check whether gradients were read in the turn's second half. An optimizer may show only
-        its first steps: the replays of a CUDA graph run no hooks."""
+        """Check whether gradient norms still arrive: one was read in the turn's second half. They
+        stop if the script records its step in a CUDA graph, whose replays run no hooks.
+        """
         return self._uses_gradients and self._signals.steps_since_gradient < turn.checked_steps / 2
 
     def _change(self, turn: _Turn) -> float:
@@ -233,6 +242,7 @@ class ScriptGuard:
         """Pass a value from `_read` to the open inquiry, or open an inquiry if it is a jump."""
         self._bad_momentum_steps = max(0, self._bad_momentum_steps - 1)
         # Infinity also stands for NaN. Such a loss need not have spoilt the weights, so check them.
+        # That is pointless while the good model is loaded.
         if value == math.inf and turn.is_finite and self._suspect is None:
             turn.is_finite = self._recovery.are_finite(turn.attachment)
         if not turn.is_finite:  # the learner needs no further evidence
@@ -240,9 +250,10 @@ class ScriptGuard:
             self._history.forget_turn()
             return
         if self._inquiry is None:
-            # A jump in the run's first step shows only when the second value is far lower. Its
-            # inquiry has no earlier good values, and gets this value as its first watched one.
             if self._history.was_first_a_jump(value):
+                # This second value is far below the run's first. Suspect the first step, and forget
+                # what it has put into the history and the good second moments. The code below gives
+                # this value to the new inquiry.
                 self._open_inquiry(turn, [], self._history.first)
                 self._history = type(self._history)()
                 self._recovery.distrust_first_step()
@@ -272,7 +283,8 @@ class ScriptGuard:
         change = self._change(turn)
         is_large = self._turn_changes.is_large(change, turn.norm)
         inquiry = self._inquiry
-        # Decide whether the guard may ask for steps beyond the run's end.
+        # `is_gross` allows steps beyond the run's end. They are needed only for a suspicion that
+        # would stay undecided without them.
         if inquiry is None:
             is_undecided = is_large
         else:
@@ -280,7 +292,8 @@ class ScriptGuard:
                 is_large or inquiry.is_extreme
             )
         turn.is_gross = is_undecided and change > GROSS_CHANGE * turn.norm
-        # An open inquiry is enough, unless it waits for gradients that no longer come.
+        # Open no inquiry if the guard has already acted in this turn, or if one is open. But
+        # replace an open inquiry that waits for gradients which no longer come.
         have_gradients_ended = self._uses_gradients and not self._has_gradients(turn)
         if self.has_interfered or (inquiry is not None and not have_gradients_ended):
             return
@@ -292,6 +305,7 @@ class ScriptGuard:
             self._inquire_by_losses(turn)
 
     def _inquire_by_steps(self, turn: _Turn, change: float) -> None:
+        """Open a `StepInquiry` into a large change, unless that has a harmless explanation."""
         inquiry = self._turn_changes.inquiry_into(
             change, turn.norm, steps=turn.checked_steps, has_gradients=self._has_gradients(turn)
         )
@@ -301,9 +315,10 @@ class ScriptGuard:
 
     def _inquire_by_losses(self, turn: _Turn) -> None:
         """Open an inquiry into a large change of a script that reports losses."""
-        # The losses of earlier turns count as good. A higher learning rate may raise the loss
-        # slowly, but not beyond an untrained model's loss. So MIN_SCALE, which is about that loss,
-        # and the run's first loss count as good too. In the first turn, that loss is not trusted.
+        # The inquiry finds harm only in losses above all `good_losses`. A higher learning rate may
+        # raise the loss without harm, but not beyond an untrained model's loss. So the list also
+        # gets two estimates of that loss: MIN_SCALE, and the run's first loss. In the first turn,
+        # the first step is itself suspected, so neither its loss nor its second moments count.
         good_losses = [MIN_SCALE, *turn.earlier_losses]
         if turn.earlier_losses and self._history.first is not None:
             good_losses.append(self._history.first)
@@ -312,6 +327,10 @@ class ScriptGuard:
         self._open_inquiry(turn, good_losses, None)
 
     def _open_inquiry(self, turn: _Turn, earlier: list[float], jump: float | None) -> None:
+        """Open an inquiry into `jump`, or into a large change if that is None. `earlier` has values
+        of good models.
+        """
+        # A rare class with a large weight causes jumps again and again. These are judged mildly.
         is_recurring = jump is not None and self._history.is_recurring(jump)
         if self._uses_gradients and jump is not None:
             self._inquiry = GradientInquiry(
@@ -324,12 +343,14 @@ class ScriptGuard:
                 has_bad_momentum=self._bad_momentum_steps > 0,
                 is_recurring=is_recurring,
             )
+        # Only the next step could decide about the statistics, and an inquiry skips that check.
         turn.statistics.drop_suspicion()
 
     def _apply_stage(self, turn: _Turn, inquiry: Inquiry) -> None:
         """Give the script the model that the inquiry's stage needs. If the stage is final, close
         the inquiry, and discard or keep the steps.
         """
+        # GOOD_AFTER_STEP needs neither branch: it goes on from the step that GOOD has taken.
         if inquiry.stage in (Stage.GOOD, Stage.WORSE):
             if self._suspect is None and inquiry.stage is Stage.GOOD:
                 self._suspect = self._recovery.set_aside(turn.attachment)
@@ -367,7 +388,9 @@ class ScriptGuard:
             self._bad_momentum_steps = BAD_MOMENTUM_STEPS
 
     def _keep(self, inquiry: Inquiry) -> None:
-        """Keep the steps. After a single extreme batch, also cut the second moments."""
+        """Keep the steps, and add their values to the history. If one bad batch has caused the
+        jump, also cut the second moments, unless a rare class explains that batch.
+        """
         if inquiry.stage is Stage.UNKNOWN:
             self.finding = self.finding or "unknown"
         if inquiry.is_single_batch and not inquiry.is_rare_class and self._recovery.cut_moments():

@@ -4,16 +4,20 @@ The learner has the good model, so the script copies only the tensors that are t
 exchanged. During an inquiry, it also copies the suspected model and the state of its optimizers.
 All copies are on the CPU.
 
-The learner judges each turn too, by the norms from `measure`. If it accepts the turn, `keep` makes
-the measured state the good one. Otherwise `undo` is called.
+An inquiry calls `set_aside`, `return_to_good`, and perhaps `bring_back`. The learner judges each
+turn too, by the norms from `measure`. If it accepts the turn, `keep` makes the measured state the
+good one. Otherwise `undo` is called.
+
+An `attachment` is the connection to the learner, whose shared memory has the good model. With
+torch.distributed, a script has several processes, and only the first has that memory.
 
 Rules kept here:
-- an optimizer's good state is not copied. After an accident, the optimizer loses its momentum, and
-  each tensor of second moments is cut to the largest value that it had after the last good turn. A
-  fresh state would begin with full-sized steps in all weights, without a warm-up;
+- an optimizer's good state is not copied. After a discard, its momentum is zeroed, and each tensor
+  of second moments is cut to the largest value that it had after the last good turn. They are not
+  reset, because Adam would then take full-sized steps in all weights, without a warm-up;
 - Adam's steps look normal after an extreme gradient, but its large second moments then stop the
   learning for thousands of steps. `cut_moments` repairs them without discarding the update;
-- if the script has several processes, the largest value of any process counts.
+- of a norm that differs between the processes, the largest counts.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ class Recovery:
     """Measures a script's turns, and keeps what the learner's model cannot bring back."""
 
     def __init__(self, trained: TrainedModel, optimizers: Optimizers | None, ranks: Ranks) -> None:
-        self.gradient_norms = GradientNorms()
+        self.gradient_norms = GradientNorms()  # for the guard, if the script reports no losses
         if optimizers is not None:
             self.gradient_norms.follow(optimizers)
         self._trained = trained
@@ -93,7 +97,7 @@ class Recovery:
         self._moments: dict[tuple[int, str], float] = {}
         self._good_moments: dict[tuple[int, str], float] = {}
         self._steps = 0  # all steps of the script so far
-        self._steps_at_good_moments = 0
+        self._steps_at_good_moments = 0  # `_steps` when `_good_moments` was measured
         self._are_good_moments_from_first_step = False
         self._were_optimizers_given = optimizers is not None
         # The optimizers that `before_step` has examined, whether or not it has adopted them.
@@ -107,7 +111,8 @@ class Recovery:
         return self._optimizers is not None
 
     def find_optimizers(self) -> None:
-        """From now on, notice the torch optimizers of a script that has named none."""
+        """If `attach` got no optimizer, let every torch optimizer call `before_step` from now
+        on."""
         if not self._were_optimizers_given and self._trained.exchanged():
             listen_to_steps(self)
 
@@ -149,8 +154,8 @@ class Recovery:
 
     def are_finite(self, attachment: Attachment) -> bool:
         """Check whether all values are finite that would be written. All processes call this."""
-        # If the distance from the learner's model is finite, the parameters are finite too. That
-        # shortcut is valid only for a single process.
+        # If the cached distance from the good model is finite, the parameters need no check. That
+        # holds only for a single process, because further processes have no distance.
         are_parameters_finite = (
             self._ranks.count == 1 and self._change is not None and math.isfinite(self._change)
         )
@@ -164,8 +169,9 @@ class Recovery:
         self._change = None
 
     def measure(self, attachment: Attachment) -> Message:
-        """Return the norms by which the learner judges a turn: the field `sizes` in
-        `gossipd.script.protocol`. All processes call this.
+        """Return the norms by which the learner judges a turn, as the field `sizes` of the message
+        `done`. This ends the turn's sums of learning rates, and stores the second moments for
+        `keep`. All processes call this.
         """
         change = self.change(attachment)
         self._change = None
@@ -191,7 +197,9 @@ class Recovery:
         self.keep(attachment)
 
     def keep(self, attachment: Attachment) -> None:
-        """Remember the state that was measured last as the good one."""
+        """Take the second moments that were measured last as good, and copy the tensors that are
+        not exchanged.
+        """
         self._good_moments = self._moments
         self._steps_at_good_moments = self._steps
         self._are_good_moments_from_first_step = False
@@ -220,6 +228,7 @@ class Recovery:
         vector = None if model is None else memoryview(bytearray(model.nbytes))
         self._trained.weights.write(vector, buffers=attachment.welcome.exchanges_buffers)
         unshared = [(tensor, ExactCopy.of(tensor)) for tensor, _ in self._unshared_copies]
+        # A state's `entries` is the optimizer's own dictionary for one weight.
         copies = [
             (state.entries, key, ExactCopy.of(tensor))
             for state in weight_states(self._all_optimizers())
@@ -248,8 +257,8 @@ class Recovery:
         )
         self._change = None
         self.undo()
-        # Optimizers with their own copies of the weights, such as Lookahead, would otherwise bring
-        # the discarded steps back.
+        # Some optimizers, such as Lookahead, keep copies of the weights. Overwrite these too, or
+        # they would bring the discarded steps back.
         make_equal(self._optimizers)
 
     def cut_moments(self) -> bool:
@@ -258,7 +267,8 @@ class Recovery:
         self._measure_moments()
         limits = [self._moment_limit(key) for key in self._moments]
         current, good = self._ranks.largest([sum(self._moments.values()), sum(limits)])
-        # JUMP and MIN_SCALE are meant for gradients, and second moments are their squares.
+        # The roots of second moments have the size of gradients. They have jumped if they are JUMP
+        # times their good size, and not small (MIN_SCALE).
         if math.sqrt(current) <= max(JUMP * math.sqrt(good), MIN_SCALE):
             return False
         if not self._good_moments:  # there is no good size to cut to, so reset the state
@@ -266,7 +276,9 @@ class Recovery:
             return True
         for state in weight_states(self._all_optimizers()):
             for key, tensor in state.floats.items():
-                if key == "grad_avg":  # centred RMSprop's mean gradient; see `_repair`
+                # Centred RMSprop subtracts the square of `grad_avg` from the second moment. After a
+                # cut, the result could be negative.
+                if key == "grad_avg":
                     with editing(tensor) as values:
                         values.zero_()
                 elif (id(state.weight), key) in self._good_moments:
@@ -296,9 +308,10 @@ class Recovery:
 
     def _repair(self, state: WeightState, key: str, values: Tensor) -> None:
         """Repair one tensor of a weight's optimizer state, in place. Second moments are cut to
-        their good size. In other tensors, only NaN and infinity are replaced, by 0.
+        their good size. In other tensors, only NaN and infinity are replaced, by 0. `values` is the
+        tensor under `key`, dequantized if necessary.
         """
-        if key == "grad_avg":  # centred RMSprop subtracts its square from the second moment
+        if key == "grad_avg":  # as in `cut_moments`
             values.zero_()
         elif key not in SECOND_MOMENTS:
             values.nan_to_num_(0.0, 0.0, 0.0)
@@ -324,8 +337,7 @@ class Recovery:
 
         Adam moves each value by about the learning rate, so n values move by rate · √n. This is
         added up over the parameter groups, with each group's mean rate in the turn. The learner
-        scales its limit for a turn's change by it, so the limit also grows if a script unfreezes
-        layers.
+        allows a larger change if this estimate grows, as with a higher rate or unfrozen layers.
         """
         total = 0.0
         for number, group in enumerate(self._groups()):
@@ -359,11 +371,13 @@ class Recovery:
     def _unshared_tensors(self, attachment: Attachment) -> list[Tensor]:
         """List the tensors that training may change, and that the learner does not have."""
         trained = self._trained
+        # Collect the tensors that the script has declared personal, and those that are optimized.
         tensors = [*trained.declared.personal().values()]
         for group in self._groups():
             tensors += [weight for weight in group["params"] if weight.requires_grad]
         exchanged = trained.exchanged()
         # `exchanged` has the parameters and then the buffers, even if the job exchanges no buffers.
+        # In that case, move the buffers to `tensors`.
         if not attachment.welcome.exchanges_buffers:
             tensors += exchanged[len(trained.weights.parameters) :]
             exchanged = exchanged[: len(trained.weights.parameters)]

@@ -13,8 +13,8 @@ Rules kept here:
 - a fused optimizer is called even for a step that GradScaler skips, and only the device knows that
   it was skipped. So such a step is reported too. The skipped steps are counted on the device, and
   the caller subtracts them when a turn seems to be complete (`take_skipped`);
-- of several nests, only the steps of the last one are counted: an exchange between the two steps of
-  a GAN would change weights that the next backward pass needs;
+- of several nests, the last is the *counted* one, and only its steps are reported. Otherwise, an
+  exchange between a GAN's two steps would change weights that the next backward pass needs;
 - an optimizer that the script makes later replaces the known optimizer of the same weights.
 """
 
@@ -37,9 +37,10 @@ from gossipd.script.terminal import say
 if TYPE_CHECKING:
     import torch
 
-# The attributes in which the wrappers of accelerate, Lightning and opacus keep the optimizer. These
-# wrappers do nothing to the weights after the inner step, so they are left out of a nest.
+# The attributes in which wrappers usually keep the optimizer.
 WRAPPED_ATTRIBUTES = ("optimizer", "original_optimizer")
+# The wrappers of these packages do nothing to the weights after the inner step, so they are left
+# out of a nest.
 TRANSPARENT_PACKAGES = (
     "accelerate",
     "lightning",
@@ -78,13 +79,14 @@ class Optimizers:
         self._is_perturbed = False  # whether SAM has moved the weights to its trial point
         # Whether the innermost optimizer has done a step that is not reported yet.
         self._has_stepped = False
-        self._unreported_steps = 0  # of a new optimizer, before it was recognised
+        # 1 after a new optimizer has become the counted one, for its step before it had hooks.
+        self._unreported_steps = 0
         # The optimizers that `before_step` need not examine: they are in a nest or have been, or
         # they train another model.
         self._known = weakref.WeakSet(self.with_wrappers)
         # For each unknown optimizer: the steps that it has begun since the last counted step.
         self._streaks: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
-        self._has_streaks = False  # whether `_streaks` has entries
+        self._has_streaks = False  # whether `_streaks` has entries; cheaper to read in each step
 
     @property
     def all(self) -> list[torch.optim.Optimizer]:
@@ -124,8 +126,10 @@ class Optimizers:
         not keep the object of a bound method alive."""
         self._callback = weakly(callback)
         self._watch(self._nests[-1])
+        # Register the hooks now, and not at the first step. Hooks that the script adds later then
+        # run after the exchange in `callback`, and see the mixed weights.
         for optimizer in filter(runs_hooks, self.with_wrappers):
-            update_hooks(optimizer)  # now, so that the script's later hooks see the mixed weights
+            update_hooks(optimizer)
 
     def follow(self, weights: Callable[[], Iterable[torch.Tensor]]) -> None:
         """From now on, notice new optimizers for the model that has these `weights`."""
@@ -140,9 +144,11 @@ class Optimizers:
         return 0 if skipped is None else int(skipped)
 
     def before_step(self, optimizer: torch.optim.Optimizer) -> None:
-        """Notice an optimizer that the script has made after `attach`. It replaces a known
-        optimizer at its second step in a row. So an optimizer that alternates with the counted
-        optimizer does not replace it.
+        """Notice an optimizer that the script has made after `attach`. After `follow`, this is
+        called before the step of every optimizer in the process.
+
+        An unknown optimizer is examined at its second step in a row, and again after PATIENCE
+        steps. So one that alternates with the counted optimizer never replaces it.
         """
         if optimizer in self._known:
             return
@@ -159,10 +165,11 @@ class Optimizers:
         nest = nest_of(optimizer)
         model_ids = {id(weight) for weight in self._weights()}
         trained_ids = weights_in(nest)
-        if not model_ids & trained_ids:
+        if not model_ids & trained_ids:  # it trains another model
             self._known.update(nest)
             return
         counted_index = len(self._nests) - 1
+        # Usually, it replaces the last nest that trains some of the same weights.
         ids_by_nest = [weights_in(known) & model_ids for known in self._nests]
         replaceable_nests = [
             index for index, weights in enumerate(ids_by_nest) if weights & trained_ids
@@ -178,7 +185,7 @@ class Optimizers:
         replaced_index = replaceable_nests[-1]
         self._nests[replaced_index] = nest
         if replaced_index == counted_index:
-            self._unreported_steps = 1  # its first step has passed without hooks
+            self._unreported_steps = 1
             self._stepping.clear()
             self._watch(nest)
         if streak == PATIENCE:
@@ -189,7 +196,7 @@ class Optimizers:
 
     def _watch(self, nest: list[Any]) -> None:
         """Put the counting hooks on each optimizer of a nest. An optimizer whose `step` does not
-        run PyTorch's hooks gets that method wrapped instead.
+        run PyTorch's hooks gets that method wrapped instead. SAM's methods are always wrapped.
         """
         for optimizer in nest:
             after = self._after_real_step if optimizer is nest[-1] else self._after_step
@@ -211,7 +218,7 @@ class Optimizers:
 
     def _after_real_step(self, optimizer: Any, *_: Any) -> None:
         """The hook after the innermost optimizer's `step`, which really changes the weights."""
-        # Hooks run twice if `step` calls that of a base class.
+        # Hooks run twice if `step` calls that of a base class. The first run has ended the step.
         if id(optimizer) not in self._stepping:
             return
         # GradScaler sets `found_inf` on a fused optimizer. It is above 0 if the step was skipped.
@@ -242,10 +249,10 @@ def _initial_settings(optimizer: Any) -> dict[str, list[str]]:
     """Return the initial hyperparameters, as far as they are known: for each name, the value in
     each parameter group.
 
-    Most schedulers keep the first learning rate as `initial_lr`. Other schedulers, and an
-    optimizer's own counters, overwrite the initial value. So if an optimizer has taken steps, for
-    example before a checkpoint, a setting is returned only if a parameter group still has the
-    constructor's value.
+    Schedulers and optimizers overwrite values in the groups. So a value counts as initial only if:
+    - it is `initial_lr`, in which most schedulers keep the first learning rate;
+    - or the optimizer has taken no step, not even before a checkpoint;
+    - or some group still has the constructor's value for that name (`optimizer.defaults`).
     """
     groups = optimizer.param_groups
     has_stepped = any(isinstance(state, dict) and state for state in optimizer.state.values())
@@ -296,6 +303,7 @@ def nest_of(outermost: Any) -> list[Any]:
         for value in getattr(optimizer, "__dict__", {}).values():
             members = value if isinstance(value, list | tuple) else [value]
             queue += [member for member in members if isinstance(member, Optimizer)]
+        # An inner wrapper need not be derived from `Optimizer`.
         queue += [inner for inner in wrapped if hasattr(inner, "step")]
     if not isinstance(nest[-1], Optimizer):
         raise TypeError(

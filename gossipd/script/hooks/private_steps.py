@@ -61,7 +61,7 @@ class PrivateTraining:
     rate: float
     """The probability that a record is in a step."""
     on_turn: Callable[[Message], None]
-    """Called with each `turn` of the learner. Raises Refused if the job has no privacy."""
+    """Called with the message that begins each turn. Raises Refused if the job has no privacy."""
     check: Callable[[], None] = lambda: None
     """Called before the learner gets the weights. Raises Refused if it must not get them."""
 
@@ -107,14 +107,16 @@ class PrivateSteps:
     """Checks each step of an opacus optimizer before it is taken."""
 
     def __init__(self, model: nn.Module, optimizer: Any, batches: UnusedBatches) -> None:
-        """Raises Refused for a layer that cannot be private."""
+        """Keep the model's frozen BatchNorm layers in evaluation mode. Raises Refused for one
+        without running statistics. `batches` is filled by the script's data loader.
+        """
         self._model = model
         # A weak proxy avoids a reference cycle, because the optimizer keeps this object alive.
         self._optimizer: Any = weakref.proxy(optimizer)
         self._batches = batches
-        self._records = 0  # in the parts of the current batch so far
-        self._is_noisy = False  # whether the gradients are those of a noisy step
-        # Each entry has a name, the tensor, and its copy.
+        self._records = 0  # the number of records in the current batch's parts so far
+        self._is_noisy = False  # true from adding the noise until the update that uses it
+        # The name, the tensor and a copy of each tensor that must not change in this turn.
         self._untrained_copies: list[tuple[str, Tensor, Tensor]] = []
         self._printed: set[str] = set()
         self._freeze_batch_norm_statistics()
@@ -149,13 +151,18 @@ class PrivateSteps:
             if not is_noisy and peer.is_in_job:
                 raise Refused(WITHOUT_NOISE)
 
-        if peer.is_in_job or peer.finished:  # a script that trains alone sends nothing
+        # Otherwise the script trains alone. It sends nothing, and so needs no checks.
+        if peer.is_in_job or peer.finished:
             optimizer.pre_step = uncompiled(pre_step)
+            # The original may wrap further optimizers. The innermost one changes the weights.
             innermost = nest_of(optimizer.original_optimizer)[-1]
             innermost.register_step_pre_hook(uncompiled(before_update))
 
     def begin_turn(self) -> None:
-        """Remember the tensors that the optimizer does not train, as the network has mixed them."""
+        """Copy the tensors that are exchanged, but that the private optimizer does not train: other
+        parameters with gradients, and floating-point buffers. They get no noise, so they must not
+        change until `check`. `comparable` turns a quantized tensor into a plain one.
+        """
         trained = {id(weight) for weight in self._optimizer.params}
         tensors = [
             *(
@@ -187,7 +194,8 @@ class PrivateSteps:
         from torch.nn.modules.batchnorm import _BatchNorm
 
         def set_evaluation_mode(layer: nn.Module, _: Any) -> None:
-            # The copies exist from the first turn on, so a script that trains alone is not changed.
+            # `_untrained_copies` is empty until the first turn. A script that trains alone has no
+            # turns, so its layers keep their mode.
             if layer.training and self._untrained_copies:
                 self._say_once(FIXED_STATISTICS)
                 layer.eval()

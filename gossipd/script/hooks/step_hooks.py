@@ -1,9 +1,15 @@
 """Registers gossipd's hooks on the steps of a script's torch optimizers.
 
+There are three ways to see a step:
+- `listen_to_steps` reports the beginning of each step of all optimizers in the process;
+- `hook_steps` puts torch's step hooks on one optimizer;
+- `hook_method` wraps a method of an optimizer that runs no such hooks.
+
 Rules kept here:
 - a hook is a bound method, and works for as long as its object lives. The optimizer does not keep
   that object alive, so no cycle of references keeps a model in a GPU's memory;
-- hooks are hidden from `torch.compile`;
+- hooks are hidden from `torch.compile`, by `uncompiled`. `passed_over` hides only a wrapper, so
+  that the optimizer's method inside it can still be compiled;
 - torch fails if an optimizer's hooks change while it runs them, and gossipd exchanges weights
   inside a hook. So new hooks are only noted at first. They are registered in order, and dead hooks
   are removed, when the optimizer's next step begins;
@@ -45,7 +51,8 @@ class _Hook:
     handle: RemovableHandle | None = None  # once it is registered
 
 
-_listeners: dict[int, weakref.ref[StepListener]] = {}
+_listeners: dict[int, weakref.ref[StepListener]] = {}  # by the listener's id
+# By optimizer: its registered and its pending hooks.
 _hooks: weakref.WeakKeyDictionary[Any, list[_Hook]] = weakref.WeakKeyDictionary()
 
 
@@ -53,20 +60,23 @@ def listen_to_steps(listener: StepListener) -> None:
     """Tell `listener` of each step, for as long as it lives."""
     _hook_all_optimizers()
     key = id(listener)
-    remove = _listeners.pop
+    remove = _listeners.pop  # the callback may run at exit, when the module's globals are gone
     _listeners[key] = weakref.ref(listener, lambda _: remove(key, None))
 
 
 def runs_hooks(optimizer: Any) -> bool:
-    """Whether the optimizer's `step` runs hooks. torch arranges that in `Optimizer.__init__`, which
-    wrappers often do not call."""
+    """Whether the optimizer's `step` runs hooks. For that, `Optimizer.__init__` wraps the class's
+    `step`, marks it as `hooked`, and gives the instance its dictionaries of hooks. Wrappers often
+    do not call that constructor.
+    """
     is_hooked = getattr(getattr(type(optimizer), "step", None), "hooked", False)
     return is_hooked and "_optimizer_step_post_hooks" in vars(optimizer)
 
 
 def hook_steps(optimizer: Any, before: Method, after: Method | None = None) -> None:
-    """Note a pre-hook and a post-hook for `update_hooks`, unless the optimizer has them already.
-    They get the arguments of torch's step hooks."""
+    """Add a pre-hook and a post-hook, unless the optimizer has them already. They get the arguments
+    of torch's step hooks. They are pending until `update_hooks` registers them.
+    """
     _hook_all_optimizers()
     hooks = _hooks.setdefault(optimizer, [])
     for method, is_before in ((before, True), (after, False)):
@@ -80,8 +90,9 @@ def hook_method(optimizer: Any, name: str, before: Method, after: Method | None 
     need. It is removed when the object of `before` is freed.
     """
     original = getattr(optimizer, name)
-    # The method is usually bound and comes from the class. But earlier code may have put a bound
-    # method or a plain function on the instance. `restore` puts back whichever it was.
+    # `original` is usually a bound method from the class. But other code may have set an attribute
+    # on the instance: a bound method, or a plain function that takes no `self`. `restore` puts back
+    # whichever it was.
     is_bound = getattr(original, "__self__", None) is optimizer
     is_of_class = name not in vars(optimizer)
     function = original.__func__ if is_bound else original
@@ -158,8 +169,9 @@ def _gossipd_hook_needs_fullgraph_false(optimizer: Optimizer, *_: Any) -> None:
 
 
 def update_hooks(optimizer: Optimizer) -> None:
-    """Register the pending hooks, and remove those of dead objects. Do not call this while the
-    optimizer runs its hooks."""
+    """Remove the hooks of dead objects, register the pending hooks, and move the registered
+    pre-hooks behind the script's. Do not call this while the optimizer runs its hooks.
+    """
     hooks = _hooks.get(optimizer, [])
     for hook in hooks.copy():
         method = hook.method()

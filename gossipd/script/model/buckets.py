@@ -4,9 +4,12 @@ On a GPU or another device, each operation starts a kernel, and each copy to or 
 for all earlier kernels. So tensors of one dtype are gathered in one flat tensor, a *bucket*, which
 is copied through pinned memory.
 
-On the CPU, passes over memory cost most. There a large tensor is a bucket by itself,
-and is not copied. It is cut into pieces, and all operations are done on one piece while that piece
-is in the cache.
+On the CPU, or *host*, passes over memory cost most. There a large tensor is a bucket by itself, and
+is not copied. It is cut into pieces, and all operations are done on one piece while that piece is
+in the cache.
+
+A *wrapper* is a subclass of Tensor that keeps its values in other tensors, such as a quantized
+weight. It shares no bucket. `plain` reads its values, and `assign` writes them.
 
 `torch._foreach_*` falls back to a kernel for each tensor unless dtypes and strides are equal. So on
 a device, a bucket keeps each tensor's order in memory, such as `channels_last`.
@@ -77,7 +80,9 @@ class Bucket:
         return flat.to(self.device)
 
     def scatter(self, flat: Tensor, parts: Sequence[Tensor | None]) -> None:
-        """Copy a flat tensor to the detached parts that are not None. Raises Refused."""
+        """Copy a flat tensor to the detached parts that are not None. Raises Refused for a wrapper
+        that cannot be written.
+        """
         if (flat_view := self._as_flat(parts)) is not None:
             flat_view.copy_(flat)  # torch skips a copy onto itself
             return
@@ -89,7 +94,9 @@ class Bucket:
         return self.views(flat if flat.is_cpu else self._host_memory(flat.dtype).copy_(flat))
 
     def _as_flat(self, parts: Sequence[Tensor | None]) -> Tensor | None:
-        """Return a flat view of the parts, if their memory is laid out as the bucket's."""
+        """Return one flat view of all parts, if they are plain tensors that lie in one storage as
+        they would in the bucket; otherwise None.
+        """
         import torch
 
         first = parts[0]
@@ -110,8 +117,8 @@ class Bucket:
         return [view for view, part in pairs if part is not None]
 
     def _host_memory(self, dtype: Any) -> Tensor:
-        """Allocate CPU memory for this bucket, pinned if possible. torch never frees pinned memory
-        but keeps it for reuse, so the memory of a huge tensor is not pinned.
+        """Allocate CPU memory for this bucket, pinned if the bucket is on a CUDA device. A single
+        tensor above MAX_VALUES gets no pinned memory, because torch would keep that for ever.
         """
         import torch
 
@@ -127,8 +134,9 @@ def batches(
     """Yield batches of tensors of the same device and dtype, which can share a bucket.
 
     Each tensor comes with a *companion*: any value that the caller wants back with it. A batch has
-    at most `max_values` values on a device, and `max_on_host` on the CPU. A limit of 0 gives each
-    tensor its own batch. `pairs` is read lazily, so it may compute its tensors.
+    at most `max_values` values on a device, and `max_on_host` on the CPU. A larger tensor is a
+    batch by itself, and so is every CPU tensor with the default of 0. `pairs` is read lazily, so a
+    generator need not hold all its tensors at once.
     """
     # By device and dtype: the batch that is being filled, and its number of values.
     open_batches: dict[Any, tuple[list[Tensor], list[T]]] = {}
@@ -203,11 +211,12 @@ def norms(tensors: Sequence[Tensor], order: float) -> list[float]:
 
 
 def read_scalars(values: Sequence[Any]) -> list[float]:
-    """Convert numbers and tensors of one value. Waits once for each device and dtype."""
+    """Convert numbers and one-element tensors to floats. Waits once for each device and dtype."""
     results = list(values)
     on_device = [
         (value, index) for index, value in enumerate(values) if not getattr(value, "is_cpu", True)
     ]
+    # Read each batch of several tensors in one copy. The last line converts all other values.
     for batch, indices in batches(on_device):
         if len(batch) > 1:
             import torch

@@ -1,11 +1,14 @@
 """Hashes a model's frozen weights, which are never sent, and explains how two peers' differ.
 
+A script hashes each frozen tensor with `hash_tensor`. Peers send each other only the short `digest`
+of all these hashes, and compare it with `agree`. `difference` needs both complete lists.
+
 Rules kept here:
 - every value is hashed. Two tensors of the same dtype are equal if all their bits are equal.
   Tensors of different dtypes are compared as bfloat16, so that each owner may choose between
   bfloat16 and float32;
-- a tensor is read in chunks, on any device. Only a tensor subclass that keeps its values in other
-  tensors is copied as a whole (`gossipd.script.subclasses`);
+- a tensor is read in chunks, on any device. Only a subclass that keeps its values in other tensors,
+  such as a quantized weight, is first copied as a whole, by `comparable`;
 - only `hash_tensor` needs torch. The daemon compares the hashes and names the difference.
 """
 
@@ -25,18 +28,19 @@ from gossipd.script.subclasses import comparable
 if TYPE_CHECKING:
     import torch
 
-# The names of the properties with the hashes of all values, and with those of a sample.
+# The names of two properties. The first has this module's hashes. The second has hashes of only a
+# few values of the tensors, which earlier releases compare.
 HASHES_PROPERTY = "frozen values"
-SAMPLES_PROPERTY = "frozen weights"  # what earlier releases compare
+SAMPLES_PROPERTY = "frozen weights"
 # The number of values that are read at a time.
 CHUNK = 1 << 18
 # The number of hexadecimal digits that are kept of a hash.
 DIGITS = 16
 # As a fraction of a tensor's norm: about ten times the precision of float32.
 MAX_ROUNDING_ERROR = 1e-6
-MAX_NAME_LENGTH = 80
+MAX_NAME_LENGTH = 80  # in messages; a name may come from another peer
 PRECISE_DTYPES = ("float32", "float64")
-# Keras keeps dropout's random state as a frozen parameter.
+# A frozen tensor of these dtypes may be a random seed, as Keras keeps one for dropout.
 SEED_DTYPES = ("int32", "int64", "uint32")
 
 
@@ -82,7 +86,9 @@ class TensorHash:
         return self.bf16 == other.bf16
 
     def is_near(self, other: TensorHash) -> bool:
-        """Whether the values differ by no more than rounding errors of float32."""
+        """Whether the values are equal, or differ only by rounding errors of float32. For dtypes
+        without a norm, the limit is 0, so only equal values are near.
+        """
         distance = max(abs(self.norm - other.norm), abs(self.projection - other.projection))
         return self.equals(other) or distance < MAX_ROUNDING_ERROR * self.norm
 
@@ -93,7 +99,8 @@ def hash_tensor(name: str, tensor: torch.Tensor) -> str:
 
     precision = str(tensor.dtype).removeprefix("torch.")
     flat = _flat_values(comparable(tensor))
-    # For bfloat16 itself and for integers, the exact hash also serves as `bf16`.
+    # Floats of 64, 32, 16 and 8 bits get a second hash, of their values as bfloat16. For bfloat16
+    # itself and for integers, the exact hash serves as that too.
     is_rounded = flat.dtype in (torch.float64, torch.float32, torch.float16) or (
         flat.is_floating_point() and flat.element_size() == 1
     )
@@ -145,8 +152,10 @@ def _signs() -> torch.Tensor:
 
 
 def digest(texts: Sequence[str]) -> str:
-    """Reduce a model's tensor hashes to three hashes, 'dtypes:exact:bf16', each over that field of
-    all tensors. The result has 50 characters, or is '' without tensors. Raises ValueError."""
+    """Reduce the results of `hash_tensor` for a model to three hashes, joined by colons: one of all
+    dtypes, one of all exact hashes, and one of all bf16 hashes. The result has 50 characters, or is
+    '' without tensors. Raises ValueError for a malformed text.
+    """
     tensors = [TensorHash.parse(text) for text in texts]
     rows = [(tensor.precision, tensor.exact, tensor.bf16) for tensor in tensors]
     columns = [" ".join(column) for column in zip(*rows, strict=True)]
@@ -155,7 +164,8 @@ def digest(texts: Sequence[str]) -> str:
 
 def agree(first: str, second: str) -> bool:
     """Check whether two results of `digest` describe equal weights. An empty digest agrees with
-    every digest, because earlier releases send no digest.
+    every digest, because earlier releases send no digest. Other unequal digests agree only if their
+    dtypes differ, and the weights are equal as bfloat16.
     """
     if not first or not second or first == second:
         return True
@@ -187,7 +197,8 @@ def difference(here: Sequence[str], there: Sequence[str], where: str) -> str:
     pairs = [(own[name], other[name]) for name in own if not own[name].equals(other[name])]
     if not pairs:
         return ""
-    # Prefer to name a tensor whose difference neither the dtype nor rounding explains.
+    # Prefer to name a tensor whose difference neither the dtype nor rounding explains: `min` puts
+    # False first.
     a, b = min(pairs, key=lambda pair: (pair[0].precision != pair[1].precision, _is_near(pair)))
     tensor = f"the frozen tensor {a.name[:MAX_NAME_LENGTH]}"
     count = f"({len(pairs)} of {len(own)} frozen tensors differ)"

@@ -1,7 +1,9 @@
 """Copies a script's torch tensors to the vector in shared memory, and back.
 
+With torch.distributed, a script has several processes (`Ranks`), and only the first has the vector.
 With FSDP2, each process has only a shard of a tensor. Such a tensor is a DTensor, which is
-recognized by its method `to_local`.
+recognized by its method `to_local`. A *wrapper* is a subclass of Tensor that keeps its values in
+other tensors, such as a quantized weight; `plain` reads it, and `assign` writes it.
 
 Rules kept here:
 - the vector is float32. It has the parameters first, and then the buffers;
@@ -9,8 +11,8 @@ Rules kept here:
   DistributedDataParallel;
 - tensors are looked up by their names at each use: `model.to(…)`, `load_state_dict(assign=True)`
   and assignments put new tensors into a model;
-- tensors are copied in flat buckets of at most a quarter of the model, so that the device needs no
-  memory for a second model.
+- tensors are copied in batches. A `Bucket` gathers a batch into one flat tensor, and scatters it
+  back. A batch has at most a quarter of the model, so the device needs no memory for a second one.
 """
 
 from __future__ import annotations
@@ -35,7 +37,8 @@ Shapes = list[tuple[str, tuple[int, ...]]]
 StateExtras = dict[str, dict[str, Any]]
 """What a state_dict has besides the exchanged tensors. It has two keys:
 - `tied`: maps each further name of a tied tensor to the tensor's first name;
-- `constants`: the dtype and the values of each other buffer, such as BatchNorm's counters.
+- `constants`: the dtype and the values of each small buffer that is not exchanged, such as
+  BatchNorm's counters.
 """
 Ranges = Sequence[tuple[int, int]]
 """Parts of the vector as pairs (start, stop), where stop is excluded."""
@@ -73,11 +76,11 @@ class Weights(Protocol):
         self, source: memoryview | None, sent: memoryview | None, *, buffers: bool, ranges: Ranges
     ) -> None:
         """After an overlap, add the mixing's change, `source` − `sent`, to the tensors with values
-        in `ranges`. This may overwrite `sent`.
+        in `ranges`. `sent` is the vector from before the mixing, and may be overwritten.
         """
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
-        """Whether this process's shards of these tensors have no NaN or infinity."""
+        """Whether this process's shards have no NaN or infinity. The flags say what is checked."""
 
     def distance(self, source: memoryview | None) -> float:
         """Compute the Euclidean distance of the parameters from those in `source`; 0 for None."""
@@ -162,11 +165,13 @@ class Tensors:
 
         new_parts = list(self._parts(source, buffers, ranges))
         changes = list(self._parts(sent, buffers, ranges))
-        parameter_count = len(list(self._parts(None, False, ranges)))  # the parameters come first
+        # Both lists have the parameters first. Count those that are in `ranges`.
+        parameter_count = len(list(self._parts(None, False, ranges)))
         # `changes` has views of `sent`, which now becomes the mixing's change.
         for (_, new), (_, old) in zip(new_parts, changes, strict=True):
             if new is not None and old is not None:
                 torch.sub(new, old, out=old)
+        # Add the change to the parameters, and then to the buffers.
         for targets, parts in self._own_batches(changes[:parameter_count]):
             bucket = Bucket(targets)
             values = bucket.gather(targets, bucket.dtype)
@@ -178,8 +183,9 @@ class Tensors:
         they were sent, such as BatchNorm's statistics.
 
         A buffer whose mixed values are all non-negative may be a variance, which must stay
-        positive. So where its sum is not positive, it gets the mixed value.
+        positive. So a value that the change would make 0 or negative gets its mixed value instead.
         """
+        # All processes gather each buffer, but only the first has parts to compute with.
         wholes = (
             (self._ranks.whole(tensor), new, change)
             for (tensor, new), (_, change) in zip(mixed, changes, strict=True)
@@ -194,14 +200,15 @@ class Tensors:
             change.add_(values)
             if (new >= 0).all():
                 change.copy_(change.where(change > 0, new))
-        self._assign(changes, drops_noise=False)
+        self._assign(changes, drops_noise=False)  # `changes` has the new values by now
 
     def are_finite(self, *, buffers: bool, parameters: bool = True) -> bool:
         tensors = self._current_parameters() if parameters else []
         if buffers:
             tensors += self._current_buffers()
         parts = [local_shard(tensor) for tensor in tensors]
-        # The norm needs no memory, but it can overflow without an infinite value.
+        # A finite norm proves that all values are finite, and needs no memory. But the norm of
+        # finite values can overflow, so otherwise check each value.
         return all(
             math.isfinite(norm) or _is_finite(part)
             for part, norm in zip(parts, norms(parts, 2), strict=True)
@@ -248,11 +255,14 @@ class Tensors:
     def _assign(
         self, pairs: Iterable[tuple[torch.Tensor, torch.Tensor | None]], *, drops_noise: bool
     ) -> None:
-        """Copy each part of the vector into its tensor. `drops_noise` applies `_for_rounding`."""
+        """Copy each part of the vector into its tensor. With `drops_noise`, the parts' last bits
+        are dropped for 16-bit tensors, so that all peers round alike (`_for_rounding`).
+        """
         import torch
 
         for targets, parts in self._own_batches(pairs):
-            # On the CPU, a batch has a single tensor. Without rounding, it is copied directly.
+            # On the CPU, a batch has a single tensor. With 32 bits or more, it needs no rounding,
+            # and is copied directly.
             if targets[0].is_cpu and targets[0].dtype.itemsize >= 4:
                 assign(targets[0], parts[0])
                 continue
@@ -308,7 +318,8 @@ class Tensors:
         if current is None:  # pruning and wrappers move a tensor to another place
             self._find_paths(model)
             current = _tensor_at(model, self._paths[name])
-        # After a forward pass, FSDP2 shows a gathered copy, which it drops later.
+        # After a forward pass, FSDP2 puts a temporary gathered copy in place of the DTensor. Values
+        # written there would be lost, so keep the DTensor.
         is_gathered = (
             current is not None and hasattr(old, "to_local") and not hasattr(current, "to_local")
         )
@@ -348,7 +359,9 @@ class Tensors:
     def _parts(
         self, vector: memoryview | None, buffers: bool, ranges: Ranges | None = None
     ) -> Iterator[tuple[torch.Tensor, torch.Tensor | None]]:
-        """Each tensor (with values in `ranges`) and its part of the vector."""
+        """Yield each tensor with its view of `vector`, or with None if there is no vector. If
+        `ranges` is given, tensors without values in them are left out.
+        """
         import torch
 
         flat = None if vector is None else torch.frombuffer(vector, dtype=torch.float32)
@@ -362,7 +375,8 @@ class Tensors:
 
 
 def distance(tensor: torch.Tensor, other: torch.Tensor) -> float:
-    """Compute the Euclidean distance from `other`, float32, on the CPU without a large copy."""
+    """Compute the Euclidean distance of two CPU tensors, without a large copy. `other` is
+    float32."""
     differences = (values - others for values, others in _piece_pairs(tensor, other))
     return math.sqrt(sum(float(difference.dot(difference)) for difference in differences))
 
@@ -468,8 +482,10 @@ def _shared_frozen_parameters(
 
 
 def _averaged_buffers(model: torch.nn.Module) -> Iterator[tuple[str, torch.Tensor]]:
-    """Yield the buffers that are statistics. The others are constants: those with infinite values
-    (attention masks), sparse ones, and quantized weights of 8 bits or less."""
+    """Yield the floating-point buffers of the state_dict, such as BatchNorm's statistics. Three
+    kinds are taken for constants and left out: those with infinite values (attention masks), sparse
+    ones, and quantized weights of 8 bits or less.
+    """
     persistent = model.state_dict().keys()
     for name, buffer in model.named_buffers():
         is_float = buffer.dtype.is_floating_point and is_ordinary(buffer)

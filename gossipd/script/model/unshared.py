@@ -1,14 +1,16 @@
 """Warns of tensors that a script changes, but that are neither exchanged nor declared personal.
 
-With such tensors, the peers end with different models.
+With such tensors, the peers end with different models. They are found in two ways:
+`_check_optimizer` finds optimized tensors outside the attached model, and `_changed_tensors` finds
+tensors inside it whose values change.
 
 Rules kept here:
 - such tensors are reported when they are found, and again at the end. The script goes on, because
   it may keep them local on purpose;
 - every torch optimizer of the script's thread is checked, even if `attach` was not given it;
-- values are compared by their hashes, so that no copy is kept. Small tensors are hashed after round
-  1, 2, 4, 8 and so on. Large tensors, such as frozen pretrained weights, are hashed only at the
-  beginning and at the end.
+- values are compared by their hashes, so that no copy is kept. Tensors of up to CHUNK values are
+  hashed after turn 1, 2, 4, 8 and so on. Larger ones, such as frozen pretrained weights, are hashed
+  only at the beginning and at the end.
 """
 
 from __future__ import annotations
@@ -61,16 +63,19 @@ class UnsharedWatcher:
     """Watches a script that has attached torch modules or tensors."""
 
     def __init__(self, trained: TrainedModel, optimizers: Optimizers | None) -> None:
+        """`trained` is the attached model, which may consist of several modules. Its `parameters()`
+        and `tensors()` include the frozen weights, and `exchanged()` has what peers average.
+        """
         self._trained = trained
         self._finished_rounds = 0
-        # The threads in which the script trains.
+        # The threads in which the script trains. Optimizers in others may belong to another peer.
         self._threads = {threading.current_thread()}
         self._checked: weakref.WeakSet[Any] = weakref.WeakSet()  # optimizers that have stepped
         # The ids of the model's parameters that the optimizers had at the start. If the script
         # replaces such a parameter, `gossipd.script.turns.handover` warns, so this module does not.
         self._initial_ids = weights_in(optimizers.all if optimizers else ())
         self._initial_ids &= set(map(id, trained.parameters().values()))
-        # By a tensor's name and the index of its model: its (dtype, shape), and its hash.
+        # By a tensor's name and the index of its module: its (dtype, shape), and its hash.
         self._hashes: dict[tuple[str, int], tuple[object, str]] = {}
         self._reported_names: set[str] = set()
         self._warnings: list[str] = []  # the printed warnings, which `finish` repeats
@@ -79,7 +84,9 @@ class UnsharedWatcher:
         listen_to_steps(self)
 
     def before_step(self, optimizer: Any) -> None:
-        """Check each optimizer of the script's threads before its first step."""
+        """Check each optimizer of the script's threads before its first step. `listen_to_steps` has
+        this called before the step of every optimizer in the process.
+        """
         if optimizer not in self._checked and threading.current_thread() in self._threads:
             self._checked.add(optimizer)
             self._check_optimizer(optimizer)
@@ -100,6 +107,7 @@ class UnsharedWatcher:
         self._check(hashes_all=True)
 
     def _check(self, *, hashes_all: bool) -> None:
+        """Do both checks, and print new warnings. `hashes_all` includes the large tensors."""
         for optimizer in list(self._checked):  # the script may have added parameter groups
             self._check_optimizer(optimizer)
         changed = self._changed_tensors(hashes_all=hashes_all)
@@ -109,6 +117,8 @@ class UnsharedWatcher:
             for weight in self._trained.parameters().values()
             if weight.is_floating_point()
         }
+        # A changed parameter is frozen, or it would be exchanged. The others are buffers, integer
+        # parameters and plain attributes. Each warning lists names, and then patterns for `attach`.
         frozen = [name for name, tensor in changed.items() if id(tensor) in parameter_ids]
         others = [name for name in changed if name not in frozen]
         for text, names in ((FROZEN, frozen), (OTHERS, others)):
@@ -148,8 +158,8 @@ class UnsharedWatcher:
             dtype_and_shape = (tensor.dtype, tensor.shape)
             before = self._hashes.get((name, number))
             is_known = before is not None and before[0] == dtype_and_shape
-            # A watched tensor that requires gradients was unfrozen in this round. Its change needs
-            # no warning, because it is exchanged from the next round on.
+            # The checks during the training skip large tensors, and those that require gradients.
+            # The latter were unfrozen in this round, and are exchanged from the next round on.
             is_large = tensor.numel() > CHUNK
             if is_known and not hashes_all and (is_large or tensor.requires_grad):
                 continue
@@ -161,8 +171,9 @@ class UnsharedWatcher:
         return changed
 
     def _watched(self) -> Iterator[tuple[int, str, Tensor]]:
-        """Yield (index of the model, name, tensor) for each tensor that should not change."""
+        """Yield (index of the module, name, tensor) for each tensor that should not change."""
         trained = self._trained
+        # `personal()` is a dictionary by the tensors' ids.
         skipped = {*map(id, trained.exchanged()), *trained.declared.personal()}
         for number, module in enumerate(trained.modules):
             metrics = [layer for layer in module.modules() if _is_metric(layer)]
@@ -175,7 +186,7 @@ class UnsharedWatcher:
                     yield number, name, tensor
 
     def _patterns(self, names: list[str]) -> list[str]:
-        """Return a few patterns, by prefix or suffix, that match these tensors and no others.
+        """Return patterns for `attach(shared=…)` or `personal=…` that match only these tensors.
 
         For example, "a.mask" and "b.mask" give "*mask" if no other tensor's name ends in "mask".
         """
@@ -201,7 +212,7 @@ class UnsharedWatcher:
 def _address(tensor: Tensor) -> int:
     """Equal for tensors in the same memory, such as a parameter and its entry in a state_dict."""
     try:
-        return tensor.untyped_storage().data_ptr() or id(tensor)
+        return tensor.untyped_storage().data_ptr() or id(tensor)  # an empty storage has address 0
     except RuntimeError:  # sparse and distributed tensors have no memory of their own
         return id(tensor)
 

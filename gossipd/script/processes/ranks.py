@@ -3,11 +3,12 @@
 Rules kept here:
 - only the first process is connected to the learner. It broadcasts each message that it receives,
   so that all processes do the same collective operations in the same order;
-- these broadcasts use a separate gloo process group without a time limit, because a peer may wait
-  for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer` objects
-  of a process share it, and it ends with the script's default process group;
-- every process receives each whole tensor, and cuts out its own shard: with tensor parallelism, the
-  mesh of a tensor need not contain the first process;
+- these broadcasts use gossipd's own gloo process group with a timeout of a year, because a peer may
+  wait for hours. Tensors on the CPU use it too, because NCCL accepts no CPU tensors. All `Peer`
+  objects of a process share it, and it ends with the script's default process group;
+- to load weights, every process receives each whole tensor, and cuts out its own shard
+  (`sharded_like`). The first process could not scatter the shards: with tensor parallelism, it may
+  be outside the tensor's device mesh;
 - tensors of DDP are equal in all processes, and tensors of FSDP2 (DTensor) are sharded. FSDP1 gives
   flat shards without the names of their tensors, so it is refused.
 """
@@ -38,7 +39,8 @@ SPLIT_MODEL = (
     " whole model in each process, with DDP, FSDP2 or DTensor's tensor parallelism"
 )
 
-# gossipd's process group for each default one. torch keeps both until `destroy_process_group`.
+# gossipd's process group, by the script's default group. Both references are weak, so that
+# `destroy_process_group` frees the groups. Until then, torch keeps them alive.
 _groups: weakref.WeakKeyDictionary[Any, weakref.ref[Any]] = weakref.WeakKeyDictionary()
 
 
@@ -62,19 +64,22 @@ class Ranks:
         return [math.inf if math.isnan(value) else value for value in values]
 
     def check(self, tensors: Iterable[torch.Tensor]) -> None:
-        """Raise Refused if a model's tensors cannot be gathered and broadcast."""
+        """Raise Refused if the tensors are FSDP1's flat shards."""
 
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
     ) -> None:
-        """Raise Refused in all processes unless each has its shard of all exchanged tensors."""
+        """Raise Refused in all processes unless each has every exchanged tensor, whole or as a
+        shard. `shapes` has the name and the whole shape of each of the `tensors`.
+        """
 
     def gathered(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Return the complete tensor, which is gathered if it is sharded."""
+        """Return the complete tensor. A DTensor is gathered, which even a single process needs."""
         complete: Any = tensor.detach()
         if (mesh := _mesh_of(tensor)) is not None:
-            # A tensor subclass, such as a quantized one, may not support collective operations. So
-            # rebuild the DTensor from a plain copy of the shard.
+            # The shard may be a *wrapper*: a subclass that keeps its values in other tensors, such
+            # as a quantized weight. That may not support collective operations, so rebuild the
+            # DTensor from a plain copy of the shard.
             if is_wrapper(shard := complete.to_local()):
                 complete = type(complete).from_local(
                     plain(shard),
@@ -88,7 +93,9 @@ class Ranks:
         return cast("torch.Tensor", complete)
 
     def whole(self, tensor: torch.Tensor) -> torch.Tensor:
-        """Like `gathered`, but a tensor subclass becomes a plain tensor. Do not write to it."""
+        """Like `gathered`, but a subclass becomes a plain tensor. The result may be a copy or share
+        the tensor's memory, so do not write to it.
+        """
         return plain(self.gathered(tensor))
 
     def add_up(self, values: torch.Tensor) -> None:
@@ -135,6 +142,8 @@ class DistributedRanks(Ranks):
     def check_same_model(
         self, shapes: Sequence[tuple[str, tuple[int, ...]]], tensors: Sequence[torch.Tensor]
     ) -> None:
+        # The names at which this process's list differs from the first process's. Where one list is
+        # shorter, its entry is None.
         differing = [
             (own or first)[0]
             for own, first in itertools.zip_longest(shapes, self.share(shapes))
@@ -145,6 +154,7 @@ class DistributedRanks(Ranks):
         for (name, _), tensor in zip(shapes, tensors, strict=False):
             if (mesh := _mesh_of(tensor)) is not None and mesh.get_coordinate() is None:
                 differing.append(name)
+        # Each process contributes its first difference, so that all raise the same error.
         for names in self._all_gather(differing[:1]):
             if names:
                 raise Refused(SPLIT_MODEL.format(names[0]))
@@ -166,6 +176,7 @@ class DistributedRanks(Ranks):
 
 
 def _mesh_of(tensor: torch.Tensor) -> Any:
+    """Return a DTensor's device mesh; None for any other tensor."""
     return getattr(tensor, "device_mesh", None) if hasattr(tensor, "to_local") else None
 
 

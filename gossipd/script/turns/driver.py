@@ -1,9 +1,12 @@
 """Drives the machine of `turn_state` with the learner's messages and the script's steps.
 
+Start reading at `Turns.after_step`. There is no thread: all happens within the script's calls.
+`_handle` gives an event to the machine, and `_perform` carries out its effects.
+
 Rules kept here:
 - between exchanges, a step only updates counters and polls for messages;
-- if the script has several processes, they read messages only where all of them wait, so that they
-  stay synchronized;
+- with torch.distributed, a script has several processes (`Ranks`). Only the first is connected, and
+  it broadcasts each message. So they read messages only at points that all of them reach together;
 - a script that has lost its learner trains on, and tries to attach again after each turn;
 - a script with differential privacy takes only the steps of its turns, because the daemon has
   counted only these in the privacy budget. So it has no overlap, and waits for a learner that it
@@ -86,7 +89,8 @@ class Turns:
         on_left: Callable[[], None],
     ) -> None:
         """`on_left` is called when the job is finished, or the script has left it for good."""
-        self.local = LocalSteps(handover, optimizers, ranks)
+        self.local = LocalSteps(handover, optimizers, ranks)  # the turn's losses, times and guard
+        # `steps.taken` counts the steps since the last offer, including those of an overlap.
         self.steps = self.local.steps
         self._state = State()
         self._peer: ScriptPeer = weakref.proxy(peer)  # which owns this object
@@ -102,16 +106,16 @@ class Turns:
         self._is_planned_turn = False
         # These three decide `is_joint`. The script has the joint model if the last model that it
         # loaded from shared memory was joint, and its weights have no step of its own since then.
-        self._is_shared_joint: bool | None = False
+        self._is_shared_joint: bool | None = False  # None if the daemon is too old to tell
         self._shows_shared_model = False  # true while an evaluation hides the overlap's steps
         self._dropped_steps = 0  # this turn's steps that were lost when the model was replaced
-        self._last_steps_done = 0
+        self._last_steps_done = 0  # the highest value of `steps_done` so far
         self._polled_at = time.monotonic()
 
     # What the script does.
 
     def connect(self, attachment: Attachment) -> None:
-        """Begin with the learner's first turn."""
+        """Take a new connection to the learner, and block until its first turn or the job's end."""
         welcome = attachment.welcome
         self._connection.attachment = attachment
         self._peer.part = welcome.part
@@ -135,7 +139,7 @@ class Turns:
         is_done = self.has_done_turn()
         if self._is_attached:
             self.local.ask_guard(later_rounds=self._later_rounds, is_done=is_done)
-        if is_done and self._handover.guard.is_waiting:
+        if is_done and self._handover.guard.is_waiting:  # it needs further steps to decide
             self.steps.is_extended = True
         elif is_done:
             self._offer()
@@ -155,13 +159,15 @@ class Turns:
     def wait(self) -> None:
         """End the training, and answer the learner until the job is finished."""
         if self.end_training():
-            while self._wait_for_turn():  # a new learner does not know of the end
+            # A further turn comes from a learner that has restarted. It does not know that this
+            # script has ended, so tell it again.
+            while self._wait_for_turn():
                 self._offer(ends=True)
 
     def end_training(self, *, leaves: bool = False) -> bool:
         """Offer the last steps, and tell the learner that the script trains no further. Returns
-        False if the job is finished, or if no daemon goes on mixing the model. `leaves` is true if
-        the script closes its connection next.
+        whether a daemon goes on mixing the model, so False if the job is finished. `leaves` is true
+        if the script closes its connection next.
         """
         if not self._is_attached:
             return False
@@ -174,13 +180,15 @@ class Turns:
             self.close()
             return False
         # The steps of an overlap belong to the next turn, so the script waits for that turn to
-        # offer them. But a script of several processes that exits drops them: the turn would load
-        # the mixed model, and at its exit a process cannot rely on the others for that.
+        # offer them. A script of several processes drops them instead if it exits. The next turn
+        # would load the mixed model by a collective operation, and some processes may be gone.
         is_overlapping = self._is_planned_turn and self._state.phase is Phase.EXCHANGING
         skips_last_turn = leaves and is_overlapping and self._ranks.count > 1
         if not skips_last_turn and not self._wait_for_turn():
             return False
         self.local.conclude()
+        # If a scheduler such as Slurm has stopped the script, it will come back. The connection
+        # then drops the message with `ends`, so print nothing either.
         if not is_preempted(waits=True):
             say(
                 f"this script has ended in round {self._peer.round} of {self._peer.rounds}. Its"
@@ -206,12 +214,14 @@ class Turns:
 
     @property
     def is_joint(self) -> bool | None:
-        """See `Peer.is_joint`; None if the daemon is too old to tell."""
+        """Whether the script's weights are a joint model; None if the daemon is too old to tell."""
         has_own_steps = self.steps.taken > self._dropped_steps and not self._shows_shared_model
         return False if has_own_steps else self._is_shared_joint
 
     def has_done_turn(self) -> bool:
-        """Check whether the script is in a turn, and has taken all its steps."""
+        """Check whether the script is in a turn, and has taken all its steps. Without a learner
+        (DETACHED), it still counts turns, to know when to attach again.
+        """
         has_turn = self._state.phase in (Phase.TRAINING, Phase.DETACHED)
         return has_turn and self.steps.is_turn_complete()
 
@@ -233,8 +243,9 @@ class Turns:
     def _position(self) -> int:
         """The run's steps so far, computed from the rounds. Unlike `steps_done`, it can go back."""
         state = self._state
-        is_turn_open = state.rounds_done < state.round
-        # By the clock, peers take different numbers of steps. So all count the middle of the turn.
+        is_turn_open = state.rounds_done < state.round  # the turn has not been offered yet
+        # With rounds by the clock, peers take different numbers of steps in a turn. To keep their
+        # schedules equal, all stay at the middle of the turn until it is over.
         if self.steps.is_by_clock and is_turn_open:
             in_turn = (self.steps.per_turn - 1) // 2
         else:
@@ -243,6 +254,7 @@ class Turns:
 
     @property
     def _later_rounds(self) -> int:
+        """The number of rounds after the current turn."""
         return self._peer.rounds - self._state.round
 
     def _update_peer_round(self) -> None:
@@ -262,9 +274,14 @@ class Turns:
     # Events.
 
     def _offer(self, *, ends: bool = False, samples: int = 0) -> None:
-        """Send `done`, and wait for the learner. `gossipd.script.protocol` explains the fields."""
+        """Send `done`, and answer the learner until the script may take its next step. Without a
+        learner, try to attach again instead.
+
+        `ends` is true if the script trains no further. `samples` is its new number of training
+        records, or 0 if that is unchanged.
+        """
         if self._privately is not None:
-            self._privately.check()
+            self._privately.check()  # raises Refused if a tensor has changed without noise
         self._is_shared_joint = False
         self._dropped_steps = 0
         has_steps = False
@@ -287,7 +304,8 @@ class Turns:
             self._receive(wait=True)
 
     def _poll(self) -> None:
-        """Handle the messages that have arrived, and report the progress."""
+        """Report the progress. A script of one process also handles the messages that have
+        arrived."""
         if (now := time.monotonic()) - self._polled_at <= POLL_S:
             return
         self._polled_at = now
@@ -297,8 +315,9 @@ class Turns:
         self._connection.send_progress(self.steps.taken)
 
     def _poll_between_rounds(self) -> None:
-        """Within a turn of several rounds, let all processes see a pause or a scheduler's signal
-        where a round ends."""
+        """Within a turn of several rounds, read messages in all processes after each round's last
+        step. So they need not finish a long turn to see a pause, or a stop by a scheduler.
+        """
         steps = self.steps
         if not 0 < steps.taken < steps.per_turn or steps.taken % steps.per_round:
             return
@@ -306,7 +325,12 @@ class Turns:
             self._wait_for_learner()
 
     def _receive(self, *, wait: bool, together: bool = False) -> bool:
-        """Handle the next message. Returns False if there is none, or it is too early for it."""
+        """Handle the next message, and return whether there was one that could be handled.
+
+        The machine holds back a mixed model that arrives during the overlap (`held`). That message
+        is tried again before any other is read. With `wait` or `together`, all processes must call
+        this, and all get the message.
+        """
         with self.local.times.paused():
             if (event := self._state.held) is None:
                 if (message := self._connection.receive(wait=wait, together=together)) is None:
@@ -317,6 +341,7 @@ class Turns:
 
     def _handle(self, event: Event) -> None:
         self._state, effects = handle(self._state, event, self.steps.taken)
+        # A message's model is loaded by the effects below, unless the machine has held it back.
         if isinstance(event, Received) and event.model and self._state.held is None:
             self._is_shared_joint = event.model.is_joint
         for effect in effects:
@@ -354,7 +379,7 @@ class Turns:
             case Do.CHECK_LAYERS:
                 self._add_unfrozen_layers()
             case Do.DISCONNECT:
-                if self._state.phase is Phase.DETACHED:
+                if self._state.phase is Phase.DETACHED:  # the script may train on by itself
                     self._is_shared_joint = False
                 self._connection.drop()
                 self.local.drop_turn()
@@ -387,6 +412,7 @@ class Turns:
         self._peer.rounds = turn.rounds
         self._peer.round_s = turn.seconds
         self._peer.steps = turn.rounds * turn.steps
+        # Without a plan, the learner sends a span of 0. `turn.delay` is the overlap's steps.
         has_plan = turn.span > 0 and not turn.seconds
         self._is_planned_turn = has_plan and (
             turn.span > 1 or turn.delay > 0 or self.steps.taken > 0
@@ -398,7 +424,7 @@ class Turns:
         self.local.begin_turn(self._attachment, turn)
         self._update_peer_round()
         if self._privately is not None:
-            # Set the overlap to 0, because daemons of 0.1.0 allow it even for a private script.
+            # WAITS sets the overlap to 0. Daemons of 0.1.0 allow one even for a private script.
             self._handle(Script.WAITS)
             try:
                 self._privately.on_turn(asdict(turn))
@@ -439,8 +465,8 @@ class Turns:
             else:
                 self.local.forget_steps()
                 self.steps.start_clock(self._peer.round_s)
-        # Without the error, the script would leave its loop and save an incomplete model as the
-        # result.
+        # The script may not continue its run. Raise that: if the peer only finished, the script
+        # would leave its loop, and save an incomplete model as the result.
         except RunRefused:
             self.close()
             raise

@@ -1,11 +1,15 @@
 """Moves weights between a script and the segments that it shares with its learner.
 
-A turn calls `take_correction` at its start, `after_step` after each step, and `are_finite` and
-`measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
+The driver calls `take_correction` at a turn's start, `after_step` after each step, and `are_finite`
+and `measure` at its end. The learner then asks for a `snapshot`, or for an `undo` if it rejects the
 turn. `apply` loads the mixed model in one of two ways:
 - without an overlap, the script has waited, and the segment `model` replaces its weights;
 - with an overlap, the script has trained on. It adds `model` − `sent` to its weights, which keeps
   these steps. The segment `sent` has the weights from before the mixing.
+
+An `attachment` is the current connection to the learner, with its welcome and its segments. With
+torch.distributed, a script has several processes. All call these methods, but only the first has
+the segments; the others pass None in their place.
 
 This also warns of a script's mistakes: steps that change no weight, weights that change without a
 step, new tensors that no optimizer has, and an optimizer that overwrites the mixed weights.
@@ -52,7 +56,10 @@ class Handover:
         ranks: Ranks,
         correction: WholeTurnCorrection | None = None,
     ) -> None:
-        """`correction` is given only by a script that makes a new optimizer in each turn."""
+        """`trained` is the exchanged part of the script's model. `correction` is given only for a
+        Flower client, which makes a new optimizer in each turn.
+        """
+        # Measures turns for the guard, and keeps the state that is needed to undo them.
         self._recovery = Recovery(trained, optimizers, ranks)
         self.guard = ScriptGuard(trained, self._recovery, ranks)
         self._trained = trained
@@ -66,14 +73,15 @@ class Handover:
         # been checked with them (`_check_optimizer`).
         self._mixing_samples: tuple[list[float], list[float]] | None = None
         self._has_ever_moved = False  # whether the script's steps have changed the weights yet
-        # Only in the first process, and only while the script trains.
+        # Warns of tensors that change but are not exchanged. It exists only in the first process,
+        # and only until `leave`.
         self._unshared_watcher: UnsharedWatcher | None = None
         self._ranks = ranks
         # A `GradientCorrection` for the `optimizers` is created when a learner first asks for it.
         self._correction: GradientCorrection | WholeTurnCorrection | None = correction
         # Whether any turn has had an overlap. Until then, the segment `sent` takes no memory.
         self._has_overlap = False
-        self._check_replaced()
+        self._check_replaced()  # this first call only fills `_optimized_ids`
 
     @property
     def _weights(self) -> Weights:
@@ -93,16 +101,20 @@ class Handover:
         if attachment.welcome.has_guard:
             self._recovery.on_attached(attachment)
         if attachment.welcome.has_secure_aggregation:
+            # A layer that is unfrozen later is trained before it is exchanged. Other peers must not
+            # see these steps, so its earlier values are kept and restored.
             self._trained.keep_originals()
         if (
             self._unshared_watcher is None
-            and attachment.channel is not None
+            and attachment.channel is not None  # this is the first process
             and self._trained.exchanged()
         ):
             self._unshared_watcher = UnsharedWatcher(self._trained, self._optimizers)
 
     def after_turn(self) -> None:
-        """Note that the script has trained a whole turn in one call, as a Flower client does."""
+        """Note that the weights are now trained on the owner's records. This replaces `after_step`
+        for a Flower client, which trains a whole turn in one call.
+        """
         self._trained.after_step()
 
     def after_step(self) -> None:
@@ -116,7 +128,9 @@ class Handover:
         self._check_optimizer()
 
     def measure(self, attachment: Attachment) -> Message | None:
-        """Measure how far a turn has moved the weights, if the learner judges that."""
+        """Return the norms by which the learner's guard judges a turn, such as how far the weights
+        have moved; None without a guard.
+        """
         return self._recovery.measure(attachment) if attachment.welcome.has_guard else None
 
     def forget_measurements(self) -> None:
@@ -130,14 +144,16 @@ class Handover:
         self._recovery.undo()
 
     def has_grown(self) -> bool:
-        """Whether the script trains more layers than before."""
+        """Check whether the script has unfrozen further layers. If so, they are exchanged from now
+        on, and the script must attach again.
+        """
         has_grown = self._trained.has_grown()
         if has_grown:
-            self._mixing_samples = None
+            self._mixing_samples = None  # the next sample may come from another tensor
         return has_grown
 
     def are_finite(self, attachment: Attachment) -> bool:
-        """Check whether all values to be written are finite. All processes call this."""
+        """Check whether all values that a snapshot would write are finite."""
         return self._recovery.are_finite(attachment)
 
     def write_first(self, attachment: Attachment) -> None:
@@ -163,7 +179,7 @@ class Handover:
         # The learner has accepted the turn, so the guard may later return to this state.
         if attachment.welcome.has_guard:
             self._recovery.keep(attachment)
-        if segments is None:  # only the script's first process has the shared memory
+        if segments is None:  # the rest is for the first process
             return
         if self._unshared_watcher is not None:
             self._unshared_watcher.after_turn()
@@ -189,6 +205,7 @@ class Handover:
     def take_correction(self, attachment: Attachment, *, is_zero: bool, step_factor: float) -> None:
         """At the start of a turn, load its correction, if the learner corrects gradients. With
         `is_zero`, this turn has none, so the gradients are only added up for their mean.
+        `step_factor` multiplies the length of the turn's steps.
         """
         if not attachment.welcome.corrects_gradients:
             return
@@ -199,20 +216,20 @@ class Handover:
             self._correction = GradientCorrection(self._optimizers, parameters, self._ranks)
         self._correction.step_factor = step_factor
         segments = attachment.segments
-        if segments is None:
+        if segments is None:  # this process gets the correction from the first one
             self._correction.begin_turn(None)
         elif segments.correction is None:
             # A daemon of release 0.5.0 puts the correction into the segment `gradient`.
             self._correction.begin_turn(None if is_zero else segments.gradient)
         else:
-            # During an overlap, the learner uses the shared memory while the script takes steps. So
-            # the sums of the turn's gradients can be kept there only without an overlap.
+            # `in_place` lets the correction add up the gradients in the segments, which saves
+            # memory. An overlap forbids that, because the learner uses them during its steps.
             in_place = None if self._has_overlap else segments
             self._correction.begin_turn(None if is_zero else segments.correction, in_place=in_place)
 
     @property
     def optimizer_kind(self) -> str:
-        """The kind of optimizer whose gradients the last snapshot has written."""
+        """The kind of optimizer behind the last snapshot's gradient: 'sgd', 'adaptive' or ''."""
         return "" if self._correction is None else self._correction.optimizer_kind
 
     def end_correction(self) -> None:
@@ -232,6 +249,7 @@ class Handover:
         sent = self._sent(attachment)
         before = self._weights.sample()
         # Some optimizers keep their own copies of the weights, such as Lookahead's slow weights.
+        # These move by as much as the weights. If the whole model is replaced, they become equal.
         with moving_along(self._optimizers):
             if keeps_steps and changed is not None:
                 self._weights.add(mixed, sent, buffers=buffers, ranges=changed)
@@ -248,7 +266,7 @@ class Handover:
 
     @contextmanager
     def showing_shared_model(self, attachment: Attachment) -> Iterator[None]:
-        """Give the script the learner's model within this block. All processes call this."""
+        """Load the segment `model` for this block, and restore the script's weights afterwards."""
         buffers = attachment.welcome.exchanges_buffers
         shared = attachment.segments.model if attachment.segments else None
         own = None if shared is None else memoryview(bytearray(shared.nbytes))
@@ -304,6 +322,8 @@ class Handover:
                 and id(parameters[name]) != earlier_id
             )
             if is_lost and parameters[name].requires_grad:
+                # The name begins with the index of its model, as in "0.head.weight". Leave that
+                # out.
                 say(
                     f"{name.partition('.')[2]} was replaced after attach. The new tensor is"
                     " exchanged, but the optimizer still trains the old one: make a new optimizer"
@@ -325,7 +345,9 @@ class Handover:
 
 
 def has_undone_mixing(before: list[float], mixed: list[float], now: list[float]) -> bool:
-    """Check whether a step has taken the weights back to where they were before the mixing."""
+    """Check whether a step has taken the weights back to where they were before the mixing: they
+    are `now` ten times nearer to `before` than to `mixed`.
+    """
     if _distance(before, mixed) <= MIN_MIXED_FRACTION * max(map(abs, mixed), default=0.0):
         return False
     return 10 * _distance(now, before) < _distance(now, mixed)

@@ -6,8 +6,14 @@ weights. The script applies the mixed model `overlap` steps after the snapshot, 
 the model has not arrived. The overlap is zero unless the job sets `training.delay`, or a plan
 chooses one.
 
-    DETACHED ─Attached→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
+    DETACHED ─ATTACHED→ EXCHANGING ─Turn→ TRAINING ─TurnDone→ OFFERING ─Snapshot, Undo→ EXCHANGING
                                           TRAINING ─TurnDone, ends→ ENDING ─Snapshot, Undo→ ENDED
+
+From every phase, a lost connection leads to DETACHED, and the job's end to LEFT.
+
+A message of the learner (`Received`) has a request, and may announce a model in shared memory. That
+model is *mixed* if the mixing has changed some ranges of it (`changed`). If `changed` is None, it
+replaces all weights, as at the start of a run or after an undo.
 
 Rules kept here:
 - a mixed model that arrives early is held until the overlap is over, so timing changes no result;
@@ -58,13 +64,13 @@ class State:
     round: int = 0
     """The last round of the current turn, or 0 before the first turn."""
     rounds_done: int = 0  # the rounds whose steps are complete
-    overlap: int = 0
+    overlap: int = 0  # the steps that the script takes after the turn, before it needs the mixing
     model_version: int = -1
-    """The version of the shared model that was applied last; −1 if none was."""
+    """The learner's number for the model that the script has loaded last; −1 before the first."""
     held: Received | None = None
     """A message that came before the overlap was over. It is handled again before any other."""
     is_paused: bool = False  # true between the learner's Pause and its Resume
-    is_turn_new: bool = False  # true until the turn's first STEPPED, which checks the layers
+    is_turn_new: bool = False  # true until the turn's first STEPPED, which causes CHECK_LAYERS
 
     def must_wait(self, steps: int) -> bool:
         """Check whether the script must wait for a message before its next step. `steps` is the
@@ -76,8 +82,8 @@ class State:
             case Phase.EXCHANGING if steps >= self.overlap:
                 return True
             case Phase.TRAINING | Phase.EXCHANGING:
-                # A held message blocks all later messages, including the Resume. So with a held
-                # message, the script must go on until its overlap is over.
+                # A paused script waits for the Resume. But while a message is held, no later one is
+                # read, so it would wait for ever. It then goes on until its overlap is over.
                 return self.is_paused and self.held is None
             case _:
                 return False
@@ -95,12 +101,12 @@ class Script(Enum):
 
 @dataclass(frozen=True, slots=True)
 class TurnDone:
-    """The script has sent `done` at the end of a turn.
+    """A turn is over. The script has sent `done`, if it has a learner.
 
     - `has_steps`: false if the turn had no steps, so there is nothing to offer;
     - `ends`: true if the script trains no further;
-    - `borrowed`: the steps that were borrowed from the next turn. They shorten the overlap too,
-      because its steps belong to that turn.
+    - `borrowed`: the steps that were borrowed from the next turn. The overlap consists of that
+      turn's first steps, so it is shorter by as many.
     """
 
     has_steps: bool
@@ -151,7 +157,8 @@ def handle(state: State, event: Event, steps: int) -> Transition:
             # With an overlap of 0 in this phase, the script waits for its first turn.
             return State(Phase.EXCHANGING, round=state.round, rounds_done=state.round), []
         case Script.WAITS:
-            # A script in ENDED would not wait for messages. In EXCHANGING without overlap, it does.
+            # `must_wait` is false in ENDED. So a script that wants the final model goes back to
+            # EXCHANGING, where it waits because the overlap is 0.
             phase: Phase = Phase.EXCHANGING if state.phase is Phase.ENDED else state.phase
             return replace(state, phase=phase, overlap=0), []
         case Script.GREW:
@@ -191,7 +198,7 @@ def _on_message(state: State, message: Received, steps: int) -> Transition:
 def _answer(state: State, request: Request | None) -> Transition:
     """Handle one of the learner's requests. Most requests are themselves the effect."""
     match request:
-        case Turn():
+        case Turn():  # it covers the rounds from `round` to `last_round`
             state = replace(state, round=request.last_round, rounds_done=request.round - 1)
             state = replace(state, phase=Phase.TRAINING, overlap=request.delay, is_turn_new=True)
             return state, [request]
@@ -205,8 +212,8 @@ def _answer(state: State, request: Request | None) -> Transition:
             return _detached(state), [Do.DISCONNECT, request]
         case Finish():
             return replace(state, phase=Phase.LEFT), [request, Do.DISCONNECT, Do.LEAVE]
-        case Closed():
-            if state.phase is Phase.TRAINING:
+        case Closed():  # the connection is lost
+            if state.phase is Phase.TRAINING:  # the turn's TurnDone will attach again
                 return _detached(state), [Do.DISCONNECT]
             return _detached(state), [Do.DISCONNECT, Do.ATTACH]
         case None:
