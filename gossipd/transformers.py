@@ -63,7 +63,7 @@ class GossipCallback(TrainerCallback):
         self._joint_steps: set[int] = set()  # the steps whose checkpoints have a joint model
         self._schedule: _RunSchedule | None = None
         # Whether `load_best_model_at_end` is switched off temporarily.
-        self._holds_best_back = False
+        self._is_load_best_disabled = False
         # The original `args.max_steps` while that argument is raised; else None.
         self._original_max_steps: int | None = None
         self._can_exceed_own_steps = False  # whether the Trainer has sized its loop as endless
@@ -85,17 +85,8 @@ class GossipCallback(TrainerCallback):
     def on_train_begin(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Attach to the daemon, and wait for the first turn."""
         loader = context.get("train_dataloader")
-        # `scheduled_steps` is the length for which the scheduler was made. If `on_init_end` has
-        # raised `max_steps`, that is the raised length for the Trainer's scheduler, and the
-        # original length for one that the script has made.
         self._can_exceed_own_steps = state.max_steps >= ENDLESS_STEPS
-        scheduled_steps = state.max_steps
-        if self._original_max_steps is not None:
-            args.max_steps = self._original_max_steps
-            self._original_max_steps = None
-            _return_to_own_length(args, state, loader)
-        if self._has_own_scheduler:
-            scheduled_steps = state.max_steps
+        scheduled_steps = self._restore_max_steps(args, state, loader)
         defaults = self._attach_defaults(args, state, context)
         peer = self.peer = attach(context["model"], in_trainer=True, **defaults | self._options)
         # A script that has called `step` is expected to do so after each optimizer step. So this
@@ -119,6 +110,20 @@ class GossipCallback(TrainerCallback):
             self._schedule = _RunSchedule(scheduler, args, scheduled_steps)
         elif scheduler is not None:
             say(f"{type(scheduler).__name__} follows this Trainer alone, not the run")
+
+    def _restore_max_steps(self, args: Any, state: Any, loader: Any) -> int:
+        """Restore `max_steps` if `on_init_end` has raised it. Return the number of steps for which
+        the scheduler was made: the Trainer made its scheduler for the raised value, but a script
+        made its own for the original one.
+        """
+        scheduled_steps: int = state.max_steps
+        if self._original_max_steps is not None:
+            args.max_steps = self._original_max_steps
+            self._original_max_steps = None
+            _return_to_own_length(args, state, loader)
+        if self._has_own_scheduler:
+            scheduled_steps = state.max_steps
+        return scheduled_steps
 
     def _attach_defaults(self, args: Any, state: Any, context: dict[str, Any]) -> dict[str, Any]:
         """Read arguments for `attach` from the Trainer. The user's options override them."""
@@ -169,7 +174,7 @@ class GossipCallback(TrainerCallback):
         if self._exchanges_at_next_log:
             control.should_log = True
         else:
-            self._step(args, control, None)
+            self._step(args, control, loss=None)
 
     def on_log(self, args: Any, state: Any, control: Any, logs: Any = None, **context: Any) -> None:
         """Report the metrics that the Trainer logs. Its loss is the mean since the previous log."""
@@ -178,7 +183,7 @@ class GossipCallback(TrainerCallback):
         if self.peer is None:
             return
         if "train_runtime" in figures:  # the Trainer's last log before it loads its best model
-            self._hold_best_back(args)
+            self._disable_load_best(args)
             return
         self.peer.report(**figures)
         # The Trainer may log several times in a turn. Weight each logged mean by its steps, to get
@@ -191,7 +196,7 @@ class GossipCallback(TrainerCallback):
             mean = self._turn_loss_sum / max(1, state.global_step - self._turn_began_at)
             self._turn_loss_sum = 0.0
             self._turn_began_at = state.global_step
-            self._step(args, control, mean)
+            self._step(args, control, loss=mean)
 
     def on_save(self, args: Any, state: Any, control: Any, **context: Any) -> None:
         """Remember whether this checkpoint has a joint model."""
@@ -204,9 +209,9 @@ class GossipCallback(TrainerCallback):
         if self._is_in_network and (best := state.best_model_checkpoint):
             is_joint = any(best.endswith(f"-{step}") for step in self._joint_steps)
             tell_of_best(best, is_joint=is_joint)
-        if self._holds_best_back:
+        if self._is_load_best_disabled:
             args.load_best_model_at_end = True
-            self._holds_best_back = False
+            self._is_load_best_disabled = False
         if self.peer is not None and self.peer.is_in_job:
             wait_for_joint_model(self.peer)
             if self.peer.finished and args.save_strategy != "no":
@@ -226,13 +231,13 @@ class GossipCallback(TrainerCallback):
             control.should_evaluate |= args.eval_strategy == "steps"
             control.should_save |= args.save_strategy == "steps"
 
-    def _hold_best_back(self, args: Any) -> None:
+    def _disable_load_best(self, args: Any) -> None:
         """Keep the Trainer from loading its best checkpoint at the end. The best checkpoint differs
         between peers, and most checkpoints were saved between two exchanges.
         """
         if self._is_in_network and args.load_best_model_at_end:
             args.load_best_model_at_end = False
-            self._holds_best_back = True
+            self._is_load_best_disabled = True
             say("load_best_model_at_end is not applied: all owners end with the joint model")
 
 
@@ -254,7 +259,7 @@ class _RunSchedule:
         # them gives the same rules.
         rules = getattr(scheduler, "lr_lambdas", [None])
         self._is_described = isinstance(rules[0], partial) and all(
-            _is_same(rule, self._described(own_steps)) for rule in rules
+            _is_same(rule, self._described_rule(own_steps)) for rule in rules
         )
 
     def follow(self, peer: Peer) -> None:
@@ -262,10 +267,10 @@ class _RunSchedule:
         if self._is_described and self._steps != peer.steps:  # a run can be prolonged, too
             rules = self._scheduler.lr_lambdas
             self._steps = peer.steps
-            rules[:] = [self._described(peer.steps)] * len(rules)
+            rules[:] = [self._described_rule(peer.steps)] * len(rules)
         self._schedule.move_to(peer.steps_done * self._steps // peer.steps)
 
-    def _described(self, steps: int) -> Any:
+    def _described_rule(self, steps: int) -> Any:
         """Return the rule that the TrainingArguments describe for `steps` steps."""
         args = self._args
         rate = self._scheduler.optimizer.defaults.get("lr")

@@ -67,18 +67,25 @@ class Risks:
     def _computed(cls, outputs: Tensor, y: Tensor) -> Risks:
         logits = outputs.numpy().T.astype(float, order="C")
         targets = y.numpy()
-        if targets.ndim == 1 and len(logits) != 2:
+        has_classes = targets.ndim == 1  # otherwise there are labels
+        if has_classes and len(logits) != 2:
             # One question for each class. The scores are the log-softmax.
             scores = logits - logits.max(0)
             scores -= numpy.log(numpy.exp(scores).sum(0))
             classes = numpy.arange(len(logits))[:, None]
             decided = logits.argmax(0) == classes
-            return cls(scores, numpy.exp(scores), decided, targets == classes, are_classes=True)
+            return cls(
+                scores,
+                probabilities=numpy.exp(scores),
+                decided=decided,
+                truth=targets == classes,
+                are_classes=True,
+            )
         # One question for two classes, or one for each label. The scores are log odds.
-        scores = logits[1:] - logits[:1] if targets.ndim == 1 else logits
+        scores = logits[1:] - logits[:1] if has_classes else logits
         probabilities = numpy.exp(-numpy.logaddexp(0, -scores))  # a sigmoid without overflow
         truth = numpy.atleast_2d(targets.T > 0.5)
-        return cls(scores, probabilities, scores > 0, truth, are_classes=False)
+        return cls(scores, probabilities, decided=scores > 0, truth=truth, are_classes=False)
 
     def auroc(self) -> float:
         """Return the probability that an event scores higher than a non-event (Mann-Whitney). A tie
@@ -88,18 +95,18 @@ class Risks:
         # their sum counts a lower one twice, and a tie once.
         return _mean(
             [
-                (others.searchsorted(events) + others.searchsorted(events, "right")).sum()
-                / (2 * len(events) * len(others))
-                for events, others in self._ranked
+                (non_events.searchsorted(events) + non_events.searchsorted(events, "right")).sum()
+                / (2 * len(events) * len(non_events))
+                for events, non_events in self._ranked
             ]
         )
 
     def average_precision(self) -> float:
         """The mean over the events of the precision with that event's score as the cut-off."""
         precisions = []
-        for events, others in self._ranked:
+        for events, non_events in self._ranked:
             true_positives = len(events) - events.searchsorted(events)
-            false_positives = len(others) - others.searchsorted(events)
+            false_positives = len(non_events) - non_events.searchsorted(events)
             precisions.append(
                 (true_positives / (true_positives + false_positives)).sum() / len(events)
             )
@@ -147,8 +154,8 @@ class Risks:
         bins = numpy.linspace(0, 1, BINS + 1)[1:-1].searchsorted(probabilities)
         sums = (numpy.bincount(bins, weights) for weights in (probabilities, truth, None))
         return [
-            (float(expected / count), float(seen / count), int(count))
-            for expected, seen, count in zip(*sums, strict=True)
+            (float(probability_sum / count), float(yes_count / count), int(count))
+            for probability_sum, yes_count, count in zip(*sums, strict=True)
             if count
         ]
 

@@ -125,8 +125,8 @@ class Scoring:
             column for _, column in sorted((columns or {}).items()) if column.get("predict")
         ]
         if task.has_classes:
-            number = event_of(classes, event)
-            return cls(task, number, classes[number] if len(classes) == 2 else event)
+            index = event_of(classes, event)
+            return cls(task, event=index, event_name=classes[index] if len(classes) == 2 else event)
         if task.has_events:
             return cls(task)
         units = {column.get("unit", "") for column in predicted}
@@ -143,17 +143,17 @@ class Scoring:
 
     def figure(self, name: str, seen: Predictions) -> float:
         """Compute one figure; NaN if it is undefined for these records."""
-        return self._finite([name], seen).get(name, math.nan)
+        return self._finite_figures([name], seen).get(name, math.nan)
 
     def metrics(self, seen: Predictions) -> dict[str, float]:
         """Compute the task's metrics that are defined for these records."""
-        return self._finite([*metrics_of(self.task)], seen)
+        return self._finite_figures([*metrics_of(self.task)], seen)
 
     def figures(self, seen: Predictions) -> dict[str, float]:
         """Compute the accuracy, the loss and the task's metrics, as far as they are defined for
         these records.
         """
-        return self._finite(["accuracy", "loss", *metrics_of(self.task)], seen)
+        return self._finite_figures(["accuracy", "loss", *metrics_of(self.task)], seen)
 
     def constant(self, seen: Predictions, y_train: Tensor) -> Predictions:
         """Return the constant answer of the training targets `y_train`, for the same records."""
@@ -168,7 +168,7 @@ class Scoring:
             return None
         return risks(*self.task.for_metrics(seen.outputs, seen.y, self))
 
-    def _finite(self, names: Sequence[str], seen: Predictions) -> dict[str, float]:
+    def _finite_figures(self, names: Sequence[str], seen: Predictions) -> dict[str, float]:
         """Compute the named figures, and leave out those that are undefined or not finite."""
         from gossipd.tasks.risks import shared  # imported here: the daemon loads no numpy
 

@@ -39,7 +39,7 @@ class Mirrors:
     def __init__(self, root: Path, directory: Path, script: Path) -> None:
         """`directory` is the script's working directory."""
         self._root = root
-        self._runs = Counter[str]()
+        self._run_counts = Counter[str]()
         self._run_folder = root
         self.directory = directory.resolve()
         self.script = script.resolve()
@@ -50,8 +50,8 @@ class Mirrors:
 
     def begin_run(self, name: str) -> None:
         """Put the next mirrors into a new folder for the way with this name."""
-        self._runs[name] += 1
-        self._run_folder = self._root / f"{name}-{self._runs[name]}"
+        self._run_counts[name] += 1
+        self._run_folder = self._root / f"{name}-{self._run_counts[name]}"
 
     def add(self, owner: int) -> Mirror:
         """Make an owner's mirror. Several threads may call this."""
@@ -85,8 +85,9 @@ class Mirrors:
             # A small new folder in the working directory is taken for a folder of results, which
             # each owner's script must be able to create itself.
             is_for_results = entry.is_dir() and original.parent == self.directory
-            is_beside = entry.parent in data_folders and bool(files_in(entry))
-            if entry not in large and (not is_beside or is_for_results):
+            is_beside_large = entry.parent in data_folders and bool(files_in(entry))
+            is_shared = entry in large or (is_beside_large and not is_for_results)
+            if not is_shared:
                 continue
             self._prepared_paths.append(original)
             shared = self._prepared.place_of(original)
@@ -109,7 +110,7 @@ class ComparisonFiles:
 
     def __init__(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="gossipd-compare-")).resolve()
-        self._before = self._stamps()
+        self._stamps_before = self._stamps()
         self.root = self._folder if self._can_link() else None  # None: no mirrors are possible
 
     def _can_link(self) -> bool:
@@ -145,8 +146,8 @@ class ComparisonFiles:
                 f" folder. What {'they' if len(copies) > 1 else 'it'} had before is kept in"
                 f" {os.path.commonpath(list(copies.values()))}"
             )
-        after = self._stamps()
-        if changed := {path for path, _ in self._before.items() ^ after.items()}:
+        stamps_after = self._stamps()
+        if changed := {path for path, _ in self._stamps_before.items() ^ stamps_after.items()}:
             notes.append(f"these files of your folder have changed meanwhile: {_names_of(changed)}")
         return notes
 

@@ -47,20 +47,20 @@ class Mirror:
                 place.unlink()
             place.mkdir(parents=True, exist_ok=True)
             for entry in _entries(level):
-                target = place / entry.name
-                if level == folder and target.is_symlink():
-                    target.unlink()
-                if os.path.lexists(target):
+                entry_place = place / entry.name
+                if level == folder and entry_place.is_symlink():
+                    entry_place.unlink()
+                if os.path.lexists(entry_place):
                     continue
                 if level == folder:
-                    self.add(entry, target)
+                    self.add(entry, entry_place)
                 else:
-                    _link(entry, target)
+                    _link(entry, entry_place)
 
     def add(self, source: Path, place: Path) -> None:
         """Mirror a file or folder at a place that does not exist yet."""
-        is_large = any(islice(_walk(source), MAX_ENTRIES, None))
-        if is_large or self.root.is_relative_to(source):
+        has_many_entries = any(islice(_walk(source), MAX_ENTRIES, None))
+        if has_many_entries or self.root.is_relative_to(source):
             _link(source, place)
         else:
             self._add_tree(source, place)

@@ -30,6 +30,7 @@ MIRROR = "GOSSIPD_MIRROR"  # the mirror's root
 ORIGINALS = "GOSSIPD_ORIGINALS"  # `Originals.to_text`
 WRITES_LOG = "writes"  # the usual name of that log
 DELETIONS_LOG = "deletions"  # beside it, in the same format
+FLAGS_INDEX = 2  # the audit event "open" has the arguments (path, mode, flags)
 WRITING = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 # These audit events change their first argument, or its target if it is a link.
 CHANGES = ("os.truncate", "os.chmod", "os.utime", "os.rmdir", "shutil.rmtree", "sqlite3.connect")
@@ -66,8 +67,8 @@ def watch() -> None:
     originals = os.environ.get(ORIGINALS)
     watcher = _Watcher(
         Path(os.environ[WRITES]),
-        Mirror(Path(root)) if root else None,
-        Originals.from_text(originals) if originals else None,
+        mirror=Mirror(Path(root)) if root else None,
+        originals=Originals.from_text(originals) if originals else None,
     )
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
@@ -117,7 +118,7 @@ class _Watcher:
 
     def on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         """Called before the change. An error here keeps the script from making it."""
-        if event == "open" and not arguments[2] & WRITING:
+        if event == "open" and not arguments[FLAGS_INDEX] & WRITING:
             return
         with self._lock:
             if self._is_busy:
@@ -127,15 +128,15 @@ class _Watcher:
                 for index in ENTRIES.get(event, [0]):
                     if isinstance(arguments[index], str | bytes | os.PathLike):
                         path = Path(os.fsdecode(arguments[index])).absolute()
-                        self._before(event, path, arguments)
+                        self._before_change(event, path, arguments)
             finally:
                 self._is_busy = False
 
-    def _before(self, event: str, path: Path, arguments: tuple[Any, ...]) -> None:
+    def _before_change(self, event: str, path: Path, arguments: tuple[Any, ...]) -> None:
         if "__pycache__" in path.parts or (event == "os.mkdir" and path.exists()):
             return
         if self._mirror is not None:
-            truncates = event == "open" and arguments[2] & os.O_TRUNC
+            truncates = event == "open" and arguments[FLAGS_INDEX] & os.O_TRUNC
             changed = path.parent if event in ENTRIES else path
             self._mirror.detach(changed, keeps_content=not truncates)
             if event == "os.link":  # a write to the new name would change the old one
@@ -160,7 +161,7 @@ class _Watcher:
 def _endangered(event: str, path: Path, arguments: tuple[Any, ...]) -> list[Path]:
     """Return the files whose content an event may destroy."""
     may_only_read = event == "sqlite3.connect" or (
-        event == "open" and arguments[2] & (os.O_RDWR | os.O_TRUNC) == os.O_RDWR
+        event == "open" and arguments[FLAGS_INDEX] & (os.O_RDWR | os.O_TRUNC) == os.O_RDWR
     )
     if may_only_read and os.path.isfile(path) and path.stat().st_size > MAX_UNSURE_BYTES:
         return []

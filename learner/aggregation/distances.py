@@ -62,7 +62,7 @@ def projections(vectors: Tensor, direction: Tensor, reference: int) -> Tensor:
     """⟨x_i − x_reference, direction⟩ for every i: float64 [n]."""
     products = torch.zeros(len(vectors), dtype=torch.float64)
     with one_thread():
-        for columns, chunk in _float64_chunks(vectors, None, reference):
+        for columns, chunk in _float64_chunks(vectors, point=None, reference=reference):
             products += chunk @ direction[columns].double()
     return products
 
@@ -104,8 +104,8 @@ def norms(vectors: Tensor, point: Tensor | None = None) -> Tensor:
 
 def squares_from(products: Tensor, weights: Tensor) -> Tensor:
     """‖x_i − y‖² for every row i and y = Σ w_i x_i, Σ w_i = 1: float64 [n]."""
-    towards: Tensor = products @ weights
-    squares: Tensor = products.diagonal() - 2 * towards + weights @ towards
+    products_with_y: Tensor = products @ weights
+    squares: Tensor = products.diagonal() - 2 * products_with_y + weights @ products_with_y
     return squares.clamp_(min=0)
 
 

@@ -49,7 +49,8 @@ class GeometricMedian(Aggregator):
         weights = torch.zeros(len(vectors), dtype=torch.float64)
         if not self.T:
             return combine(weights, vectors)
-        matrix = gram(vectors, point=torch.zeros(1).expand(vectors.shape[1]))
+        origin = torch.zeros(1).expand(vectors.shape[1])
+        matrix = gram(vectors, point=origin)  # the origin is its last row and column
         squares = matrix.squares[:-1, -1]  # ‖x_i − y‖² for y = 0
         products = matrix.products[:-1, :-1]
         for _ in range(self.T):
@@ -127,24 +128,24 @@ class CAF(Aggregator):
 
     def of(self, vectors: Tensor, round: int) -> Tensor:
         trust = torch.ones(len(vectors), dtype=torch.float64)  # the c_i
-        chosen = trust / len(vectors)
+        best_weights = trust / len(vectors)
         if self.f:
             matrix = gram(vectors)
-            smallest = math.inf
+            smallest_eigenvalue = math.inf
             steps = 0
             generator = torch.Generator().manual_seed(self.seed)
             while float(trust.sum()) > len(vectors) - 2 * self.f:
                 direction = torch.randn(vectors.shape[1], generator=generator)
                 weights = trust / trust.sum()
                 eigenvalue, taus = _power_step(vectors, matrix, weights, direction)
-                if eigenvalue < smallest:
-                    smallest = eigenvalue
-                    chosen = weights
+                if eigenvalue < smallest_eigenvalue:
+                    smallest_eigenvalue = eigenvalue
+                    best_weights = weights
                 if not float(taus[trust > 0].max()) > 0:  # all vectors with a weight are equal
                     break
                 trust = _less_trust(trust, taus, over_all=steps < STEPS_OVER_ALL)
                 steps += 1
-        return combine(chosen, vectors)
+        return combine(best_weights, vectors)
 
 
 def _less_trust(trust: Tensor, taus: Tensor, *, over_all: bool) -> Tensor:

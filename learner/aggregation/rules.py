@@ -128,7 +128,7 @@ def _load_users_rule(settings: Robust) -> Rule:
                 mixed = function(own, received, torch.tensor(weights))
         check_tensor(mixed, own.shape, reference)
         # Copy an object's result: the object may keep it as state, and the caller may change it.
-        return Mixture(mixed.clone() if inspect.isclass(code) else mixed, None)
+        return Mixture(mixed.clone() if inspect.isclass(code) else mixed, weights=None)
 
     return rule
 
@@ -145,7 +145,9 @@ def _by_distance(reweigh: Reweighing, settings: Robust, rounds: int) -> Rule:
     def rule(own: Tensor, received: Tensor, weights: Sequence[float], round: int) -> Mixture:
         distances = _distances(own, received)
         progress = min(1.0, round / rounds)
-        neighbours = Neighbourhood(distances, weights, exact_norm(own), progress, settings)
+        neighbours = Neighbourhood(
+            distances, weights, own_norm=exact_norm(own), progress=progress, settings=settings
+        )
         return mean(own, received, reweigh(neighbours), round)
 
     return rule
@@ -212,7 +214,7 @@ def _aggregating(settings: Robust) -> Rule:
             return alone
         try:
             rows = torch.cat([own[None], received])
-            return Mixture(aggregate(rows, round=round, overwrite=True), None)
+            return Mixture(aggregate(rows, round=round, overwrite=True), weights=None)
         # The messages can still be too few: the job may give an aggregator its own f in place of b,
         # and the pre-aggregator Bucketing averages several messages into one.
         except TooFew as error:

@@ -158,7 +158,7 @@ def least_diameter(squares: Tensor, f: int) -> list[int]:
     high = len(diameters) - 1
     while low < high:
         middle = (low + high) // 2
-        if coverable(_far_sets(squares, diameters[middle]), all_rows, f):
+        if coverable(_far_sets(squares, diameters[middle]), alive=all_rows, budget=f):
             high = middle
         else:
             low = middle + 1
@@ -267,7 +267,7 @@ def _close_subsets(far: list[int], row_count: int, f: int) -> Iterator[list[int]
                 if later_candidates.bit_count() >= missing - 1:
                     yield from extend([*chosen, row], row + 1, excluded | far[row])
 
-    return extend([], 0, 0)
+    return extend(chosen=[], start=0, excluded=0)
 
 
 def _rows_in(rows: int) -> Iterator[int]:

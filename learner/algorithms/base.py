@@ -42,6 +42,9 @@ from learner.training.local_training import LocalTraining, Progress
 from learner.training.trainer import select_prefix
 
 Memory = dict[str, Tensor]
+# Passed as the round where the result is the same for all rounds: for a size, or if the model has
+# only one fragment.
+ANY_ROUND = 1
 
 
 class Algorithm(abc.ABC):
@@ -84,7 +87,7 @@ class Algorithm(abc.ABC):
         self._round = round
         method_name = f"{type(self).__name__}.local"
         dtype = str(self.x.dtype)
-        check_tensor(message, (len(self.x), part.size), method_name, dtype)
+        check_tensor(message, shape=(len(self.x), part.size), who=method_name, wanted=dtype)
         # `part.size` is the length of the whole message, and `part.values` of what is sent. If
         # `mix` needs whole messages, keep this one, so that `receive` can fill in the rest.
         mix_takes_part = self.only_averages and part.values < part.size
@@ -124,7 +127,7 @@ class Algorithm(abc.ABC):
         device = mixing_device(self)
         if isinstance(share, Tensor):
             share = share.to(device)
-        ranges = self.fragments.ranges(1)
+        ranges = self.fragments.ranges(ANY_ROUND)
         current = take_to_cpu(self.x, ranges).to(device)
         # `current` has the weights, followed by `fragments.exact` values of averaged buffers.
         weight_count = current.shape[1] - self.fragments.exact
@@ -178,7 +181,7 @@ class Algorithm(abc.ABC):
     @property
     def message_values(self) -> int:
         """How many values a round exchanges."""
-        return self.part(1).values
+        return self.part(ANY_ROUND).values
 
     def part(self, round: int) -> SentValues:
         """Describe the part of a message that this round exchanges."""
@@ -197,7 +200,7 @@ class Algorithm(abc.ABC):
 
     def as_message(self) -> Tensor:
         """The models as a message, float32 [n, m] on the CPU, if the algorithm sends one model."""
-        return take_to_cpu(self.x, self.part(1).ranges)
+        return take_to_cpu(self.x, self.part(ANY_ROUND).ranges)
 
     @property
     def fragments(self) -> Fragments:
@@ -234,7 +237,7 @@ class Algorithm(abc.ABC):
     def shared_ranges(self) -> Ranges:
         """The ranges of a model without its personal layers, which are never exchanged."""
         fragments = self.fragments
-        return fragments.ranges(1) if fragments.personal else (slice(0, self.dimension),)
+        return fragments.ranges(ANY_ROUND) if fragments.personal else (slice(0, self.dimension),)
 
     @property
     def x(self) -> Tensor:

@@ -51,6 +51,7 @@ START = "start"
 # The entries of `scaffold`'s memory that come from its own steps. The rest of the memory must
 # be the same at all members. `learner.algorithms.scaffold` lists all entries.
 OWN = ("correction", "capped", "norm", "scaling")
+NO_CAP = 0.0  # for `kernels.correct`
 
 
 class JointMean(Protocol):
@@ -213,21 +214,21 @@ class _CompiledPasses:
         exact_tracker = self._round.tracker()
         tracker_share = float(share)
 
-        def update(block: Block, mixed: Floats) -> tuple[float, float, float]:
+        def update_block(block: Block, mixed: Floats) -> tuple[float, float, float]:
             kernels.move(start[block.part], momentum[block.part], mixed)
-            sent = self._mean.own_tracker(block)
+            sent_tracker = self._mean.own_tracker(block)
             return kernels.correct(
                 correction[block.part],
                 capped[block.index],
                 mean_tracker[block.index],
-                exact_tracker(block) if sent is None else sent,
+                exact_tracker(block) if sent_tracker is None else sent_tracker,
                 _contiguous(gradient, block),
                 tracker_share,
                 KEPT,
-                CAP if is_capped else 0.0,
+                CAP if is_capped else NO_CAP,
             )
 
-        sums = self._round.mix_model(self._mean, update)
+        sums = self._round.mix_model(self._mean, update_block)
         gains = Gains(self._round.tensor_sizes, peers=1)
         gains.sums[:, 0] = torch.from_numpy(self._round.blocks.by_tensor(numpy.add, sums).T)
         return gains

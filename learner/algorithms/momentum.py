@@ -51,7 +51,7 @@ class QGDSGDm(Algorithm):
         if not has_unexchanged_steps:
             self._begin_sums(momentum, ahead)
         if ahead:
-            self._correct(ahead)
+            self._correct_steps_ahead(ahead)
         if self.clock is None:
             for _ in range(self.trainer.steps_left):
                 self._step()
@@ -91,7 +91,7 @@ class QGDSGDm(Algorithm):
         return lr
 
     def steps_ahead(self, steps: int) -> None:
-        """Take the first steps of the next round, and keep what `_correct` needs.
+        """Take the first steps of the next round, and keep what `_correct_steps_ahead` needs.
 
         After k steps, the initial momentum is in m̂ with the factor βᵏ, and in x with the factor
         −Σ_j η_j βʲ⁺¹ for j = 1 … k.
@@ -126,7 +126,7 @@ class QGDSGDm(Algorithm):
         self.memory = {key: kept for key, kept in self.memory.items() if key not in ahead}
         return ahead
 
-    def _correct(self, ahead: Memory) -> None:
+    def _correct_steps_ahead(self, ahead: Memory) -> None:
         """Change x and m̂ as if the steps `ahead` had begun with the momentum that is known now."""
         lr_sum, factor_in_momentum, factor_in_x = torch.split(ahead["ahead.factors"], 1, dim=1)
         error = self._local_momentum.to(factor_in_x.device) - ahead["ahead.start"]
@@ -138,10 +138,10 @@ class QGDSGDm(Algorithm):
 
     def mix(self, mixed: Tensor) -> None:
         ahead = self._pop_ahead()
-        self._mix(mixed)
+        self._mix_fragment(mixed)
         self.memory |= ahead
 
-    def _mix(self, mixed: Tensor) -> None:
+    def _mix_fragment(self, mixed: Tensor) -> None:
         """Put the mixed fragment into the model, and update m for that fragment."""
         mu = self.settings.algorithm.mu
         memory = self.memory

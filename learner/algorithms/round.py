@@ -19,7 +19,7 @@ from typing import Protocol, runtime_checkable
 from torch import Tensor
 
 from learner.aggregation.pieces import Vector, dense, pieces, shifted, write
-from learner.algorithms.base import Algorithm, is_built_in
+from learner.algorithms.base import ANY_ROUND, Algorithm, is_built_in
 from learner.job.fields import Field
 from learner.job.sizes import weighs_records
 from learner.model.fragments import Ranges
@@ -56,7 +56,7 @@ class Round:
     @cached_property
     def spans(self) -> Mapping[Field, slice]:
         """Where each field is in a message, if that is the same in all rounds."""
-        return dict(self.algorithm.part(1).spans())
+        return dict(self.algorithm.part(ANY_ROUND).spans())
 
     @cached_property
     def tensor_sizes(self) -> list[int]:
@@ -139,8 +139,10 @@ class Round:
     def _writes_over_model(self) -> bool:
         """Whether the average can be written directly into the model's memory."""
         algorithm = self.algorithm
-        is_model = algorithm.only_averages and not algorithm.scalars and algorithm.part(1).is_whole
-        return is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
+        message_is_model = (
+            algorithm.only_averages and not algorithm.scalars and algorithm.part(ANY_ROUND).is_whole
+        )
+        return message_is_model and is_built_in(algorithm) and algorithm.x.device.type == "cpu"
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,10 +155,10 @@ class Place:
 
 def places(ranges: Ranges, *, start: int = 0) -> Iterator[Place]:
     """Cut ranges of a model into pieces. In a message they follow each other, from `start`."""
-    for values in ranges:
-        for part in pieces(values.start, values.stop):
-            yield Place(part, shifted(part, start - values.start))
-        start += values.stop - values.start
+    for part in ranges:
+        for piece in pieces(part.start, part.stop):
+            yield Place(in_model=piece, in_message=shifted(piece, start - part.start))
+        start += part.stop - part.start
 
 
 def edit_pieces(trainer: LocalTraining, ranges: Ranges) -> Iterator[tuple[Place, Tensor]]:

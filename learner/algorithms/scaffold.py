@@ -176,7 +176,7 @@ class ScaffoldRound(Round):
         """
         super().__init__(algorithm)
         assert isinstance(algorithm.trainer, CorrectsGradients)
-        self._corrected: CorrectsGradients = algorithm.trainer
+        self._corrector: CorrectsGradients = algorithm.trainer
         self._in_place = in_place
         self._ranges = algorithm.exchanged_ranges
 
@@ -187,12 +187,12 @@ class ScaffoldRound(Round):
         the gradient and the correction on demand.
         """
         algorithm = self.algorithm
-        self._begin(round - span + 1)
-        self._corrected.correct_by(self._correction())
+        self._begin(first_round=round - span + 1)
+        self._corrector.correct_by(self._correction())
         if isinstance(algorithm.trainer, ScalesSteps):
             algorithm.trainer.scaling = scaling_in(algorithm.memory)
         algorithm._take_steps()  # noqa: SLF001 (derived classes may use any public name)
-        gradient = self._corrected.take_mean_gradient()
+        gradient = self._corrector.take_mean_gradient()
 
         model = [(part.stop - part.start, algorithm.x[:, part].cpu()) for part in self._ranges]
         if gradient is None:
@@ -207,14 +207,14 @@ class ScaffoldRound(Round):
         scalars = pad(torch.cat([has_tracker, log_norm], 1), (len(algorithm.scalars) - 2, 0))
         return Chain([*model, (len(algorithm.scalars), scalars), (self.weight_count, tracker)])
 
-    def _begin(self, round: int) -> None:
+    def _begin(self, first_round: int) -> None:
         """Prepare the memory for a new round: drop what is out of date, and copy the weights from
         which the round starts.
         """
         memory = without(self.algorithm.memory, *OF_THE_MESSAGE)
         ahead_change = memory.pop("ahead.change", None)
         if "round" in memory:
-            age = round - int(memory["round"][0])
+            age = first_round - int(memory["round"][0])
             if not 0 <= age <= MAX_AGE:  # negative if the peer has gone back to an earlier round
                 memory = {}
         is_resumed = "start" in memory  # the round has begun before, and comes from a checkpoint
@@ -231,7 +231,7 @@ class ScaffoldRound(Round):
         memory = self.algorithm.memory
         if "capped" not in memory:  # no exchange has produced a correction yet
             return None
-        buffers = self._corrected.correction_buffers()
+        buffers = self._corrector.correction_buffers()
         buffers.gradient.copy_(memory["capped"])  # usually the same tensor, which costs nothing
         history = self._history()
         for place in places(self.weight_ranges):
@@ -278,7 +278,7 @@ class ScaffoldRound(Round):
         gradient and move.
         """
         sent = self._copy_weights()
-        self._corrected.correct_by(self._correction())
+        self._corrector.correct_by(self._correction())
         self.algorithm.trainer.run(steps)
         change = self._copy_weights().sub_(sent)
         self.algorithm.memory = self.algorithm.memory | {"ahead.change": change}
@@ -290,7 +290,8 @@ class ScaffoldRound(Round):
         momentum.
         """
         algorithm = self.algorithm
-        if {"gradient", "correction"} & algorithm.memory.keys():
+        has_gradient_or_correction = bool({"gradient", "correction"} & algorithm.memory.keys())
+        if has_gradient_or_correction:
             self.update(WholePasses(self, mixed))
         else:  # a peer without gradients only averages its model, and needs no further memory
             self._put_model(mixed)
@@ -311,12 +312,12 @@ class ScaffoldRound(Round):
         mean_tracker, is_plausible = self._store_mean_tracker(passes)
         mean_gradient = sample_of(self._weights_in(mean_tracker))
         has_partner = self._has_partner(passes, mean_gradient, tracker_share)
-        is_used = is_plausible & has_partner
+        is_usable = is_plausible & has_partner
         verdict = judge_model(
             memory,
             start=sample_of(memory["start"]),
             momentum=sample_of(self._history()["momentum"]),
-            mean_gradient=mean_gradient.where(is_used, 0.0),
+            mean_gradient=mean_gradient.where(is_usable, 0.0),
         )
         scaling = trainer.scaling if isinstance(trainer, ScalesSteps) else Scaling()
         if not has_partner.all():  # a peer that is alone does not shorten its steps
@@ -325,14 +326,17 @@ class ScaffoldRound(Round):
         beta = torch.full_like(verdict.beta, MAX_BETA) if is_sgd else verdict.beta
 
         # A peer without a tracker, or without a usable mean, only lets its correction decay.
-        corrects = is_used * has_tracker
-        if not corrects.all():
-            mean_tracker.masked_fill_(corrects == 0, 0.0)
+        uses_mean = is_usable * has_tracker
+        if not uses_mean.all():
+            mean_tracker.masked_fill_(uses_mean == 0, 0.0)
         history = self._writable_history()
         vectors = Vectors(
-            memory["start"].cpu(), self._gradient(), mean_tracker=mean_tracker, **history
+            start=memory["start"].cpu(),
+            gradient=self._gradient(),
+            mean_tracker=mean_tracker,
+            **history,
         )
-        gains = passes.update(vectors, tracker_share * corrects, is_capped=not is_sgd)
+        gains = passes.update(vectors, tracker_share * uses_mean, is_capped=not is_sgd)
         self._apply_gains(history["capped"], gains, has_partner)
 
         # True if this peer has a tracker (1), but a partner has none (the share is below 1).
@@ -349,7 +353,7 @@ class ScaffoldRound(Round):
         """Return the mean tracker Wt, and for each peer whether no tracker in it is huge."""
         # To save memory, Wt is stored in the lookahead's buffer. That is safe, because no step
         # reads the lookahead before the next `snapshot` has written it again.
-        mean_tracker = self._corrected.correction_buffers().lookahead
+        mean_tracker = self._corrector.correction_buffers().lookahead
         norm = passes.mix_trackers(mean_tracker)
         tracker_share = passes.scalar(HAS_GRADIENT)
         # Detect a partner with a huge tracker. Such a tracker raises the norm of the mean, but
@@ -429,14 +433,14 @@ class ScaffoldRound(Round):
         memory = self.algorithm.memory
         if "correction" in memory:
             return {name: memory[name].cpu() for name in HISTORY}
-        like = self._corrected.correction_buffers().gradient  # gives the dtype and n
+        like = self._corrector.correction_buffers().gradient  # gives the dtype and n
         shape = len(like), self.weight_count
         return {name: like.new_zeros(()).expand(shape) for name in HISTORY}
 
     def _writable_history(self) -> Memory:
         """Return the tensors that `apply` changes in place."""
         history = self._history()
-        capped = self._corrected.correction_buffers().gradient
+        capped = self._corrector.correction_buffers().gradient
         # Copy the tensors if the old ones must stay as they are, or if they are still views of a
         # single initial value, which cannot be written.
         are_initial_views = "correction" not in self.algorithm.memory

@@ -161,19 +161,19 @@ class Optimal(Common):
         return self.attack(self._search(harm))(honest)
 
     def _search(self, harm: Callable[[float], float]) -> float:
-        best = self.start
+        best_tau = self.start
         best_harm = harm(self.start)
         step = self.delta
         growing = True
         for _ in range(self.evals - 1):
-            if (tried := harm(best + step)) > best_harm:
-                best = best + step
-                best_harm = tried
+            if (next_harm := harm(best_tau + step)) > best_harm:
+                best_tau = best_tau + step
+                best_harm = next_harm
                 step *= 2 if growing else self.ratio
             else:
                 growing = False
                 step *= self.ratio
-        return best
+        return best_tau
 
 
 @dataclass(frozen=True, slots=True)
