@@ -130,7 +130,7 @@ def attach(
     if alone or is_alone():
         return _peer_without_daemon(trained, ranks, optimizers, steps, evaluate)
 
-    # Say which run the script asks for, and how to complete its job if the run is new.
+    # `request` asks the daemon for the script's run. If the run is new, `fitter` fits its template.
     target = locate(data_dir=data_dir)
     passes_samples = samples > 1  # the default 1 means that the number is not known
     records = samples if passes_samples else found_samples
@@ -145,6 +145,7 @@ def attach(
     if (folder := laboratory_folder()) is not None:
         laboratory = Laboratory(folder, fitter, trained, optimizers)
         evaluate = laboratory.outside_training(evaluate)
+    # Only a Flower client has `whole_turns`, and it can be corrected only through `correction`.
     script = _Script(
         trained,
         ranks,
@@ -179,7 +180,7 @@ def attach(
 
     script.check_first_model(peer)
     if not peer.finished:
-        remember(peer_key, peer)
+        remember(peer_key, peer)  # so that a later `attach`, or the script's exit, can end it
         if ranks.is_first:
             fitter.name_ignored_steps(rounds=peer.rounds, run_steps=peer.steps)
     return peer
@@ -191,9 +192,12 @@ def _refuse_shared_tensors(trained: TrainedModel, model: Any) -> None:
 
 
 def _replace_earlier_peer(target: Target, request: RunRequest) -> PeerKey:
-    """Replace the peer that this thread has at the daemon, if any. Returns the new peer's key.
+    """Disconnect the `Peer` of this thread's last `attach` to this daemon, if there is one. Returns
+    the key under which to `remember` the new peer.
 
-    If the earlier peer is for another run of the experiment, such as a fold, it is ended first."""
+    If the earlier peer is for another run of the experiment, such as a fold, its training is ended
+    first.
+    """
     if request.follows_other_run:
         end_previous(target.socket_path)
     return take_place(target.socket_path)
@@ -209,7 +213,7 @@ def _peer_without_daemon(
     peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=evaluate)
     # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
-        # The comparison also evaluates other models, by loading them into `weights`. That is
+        # That command also evaluates other models, by loading them into `weights`. This is
         # impossible at the exit of a script with several processes.
         weights = trained.weights if ranks.count == 1 else None
         if evaluate is not None:
@@ -254,6 +258,7 @@ class _Script:
             )
         welcome = attachment.welcome
         self.request.welcome = welcome
+        # Say how a Hugging Face model is exported as a folder. Only rank 0 has a channel.
         if attachment.channel is not None and welcome.accepts_folder:
             with contextlib.suppress(ChannelClosed):  # the next read notices it
                 describe_to(
@@ -287,8 +292,8 @@ class _Script:
             why_uncorrected = why_uncorrected or "another of its processes has too little memory"
         if self.whole_turns:
             why_uncorrected = self.why_turns_uncorrected
-        # The peers compare their frozen weights. `shared` and `personal` tensors change, and so are
-        # left out.
+        # *Properties* are what must be equal at all peers: `agree`, and the frozen weights.
+        # `shared` and `personal` tensors change, so they do not count as frozen.
         changing = trained.declared.shared() | trained.declared.personal()
         properties = properties_of(model, self.agree, self.ranks, excluded=changing)
         return Hello(

@@ -103,7 +103,9 @@ class AverageFailed(ControlError):
 
 
 def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
-    """Carry out `Daemon.average`. `parameters` are those of the URL."""
+    """Carry out `Daemon.average`. `parameters` has its options for the URL's query, such as the
+    `timeout` and the `key`, which names the series of means.
+    """
     arrays = {name: _on_cpu(name, value) for name, value in _named(x).items()}
     target = _with_longer_timeout(target, parameters["timeout"])
     query = urlencode(parameters, doseq=True)
@@ -116,7 +118,7 @@ def average(target: Target, x: T, parameters: Mapping[str, Any]) -> Average[T]:
 
 
 def last_mean(target: Target, like: T, parameters: Mapping[str, Any]) -> Average[T] | None:
-    """Carry out `Daemon.last_mean`. `parameters` are those of the URL."""
+    """Carry out `Daemon.last_mean`: fetch the key's newest mean, in the form of `like`."""
     arrays = {name: _on_cpu(name, value) for name, value in _named(like).items()}
     target = _with_longer_timeout(target, parameters["timeout"])
     with request(target, "GET", f"/average?{urlencode(parameters, doseq=True)}") as response:
@@ -166,11 +168,11 @@ def _post_file(
     size_bytes = sum(map(len, file))
     if size_bytes < MIN_SHARED_BYTES:
         file = [b"".join(file)]  # the daemon then wakes once, and not for each tensor
-    # A large file for a daemon on the local socket: try shared memory. The request has no body, and
-    # passes the memory's file descriptor.
+    # Without a `url`, the daemon is on the local socket, so try shared memory. That request has no
+    # body, and passes the memory's file descriptor.
     elif not target.url:
         with memory_with(file) as memory, ExitStack() as stack:
-            if memory is not None:
+            if memory is not None:  # the system may provide no shared memory
                 path = f"{SHARED_PATH}?{query}"
                 headers = {SHARED_LENGTH: str(size_bytes)}
                 posting = request(target, "POST", path, b"", headers, descriptor=memory.descriptor)
@@ -190,8 +192,8 @@ def _post_file(
 
 
 def _failure(target: Target, response: HTTPResponse) -> ControlError:
-    """Return the error for a response that has no mean. For an unexpected status, the error is
-    raised instead.
+    """Return the error for a response that has no mean. Raises ControlError for an unexpected HTTP
+    status.
     """
     # An older daemon lacks the path (404), or lacks the method GET on it (405).
     if response.status in (404, 405):
@@ -313,7 +315,7 @@ def _bytes_of(array: Any) -> memoryview:
 
 
 def _like(original: Any, mean: Any) -> Any:
-    """Give a mean the device of the `original` tensor, or make it a scalar if the `original` is."""
+    """Move a mean to the device of the `original` tensor. For a numpy scalar, return a scalar."""
     if _is_tensor(original):
         return mean.to(original.device)
     return mean[()] if isinstance(original, sys.modules["numpy"].generic) else mean

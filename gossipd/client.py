@@ -38,10 +38,11 @@ USAGE = 2
 UNREACHABLE = 3
 NOT_ALLOWED = 4
 TIMED_OUT = 5
-LABORATORY = "GOSSIPD_LABORATORY"  # see `laboratory_folder`
+
+LABORATORY = "GOSSIPD_LABORATORY"  # an environment variable; see `laboratory_folder`
 MAX_TIMEOUT_S = 1e6  # close to the largest timeout that a socket accepts
-# An upload checks for an early refusal after each piece of this size. A daemon that has refused
-# still reads four pieces, so the check comes before the connection is reset.
+# A large request is sent in pieces of this size, with a check for a refusal after each. A daemon
+# that has refused reads four more pieces before it resets the connection, so the check is in time.
 PIECE_BYTES = 1 << 20
 WHY_CLOSED = (
     "it may be ending, or have too many connections: end other clients of its control API, and try"
@@ -155,10 +156,10 @@ class Target(NamedTuple):
             message = f"cannot read the certificates in {self.ca_file}: {error}"
             raise ControlError(USAGE, message) from None
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        # Accept the same certificates on all versions of Python. Python 3.13 refuses authorities
-        # that lack some extensions of RFC 5280, as many private authorities do. Earlier versions
-        # refuse to trust a server's own certificate unless it is self-signed.
+        # Accept the same certificates on all versions of Python. Python 3.13 would refuse
+        # authorities that lack some extensions of RFC 5280, as many private authorities do.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+        # Earlier versions would trust a server's own certificate only if it is self-signed.
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         return context
 
@@ -213,7 +214,7 @@ def locate(
         _absolute_path(named_socket) if named_socket else _absolute_path(folder) / "control.sock"
     )
     # If the absolute path is too long for a socket, use the path as it was given. It may be
-    # shorter, for example through a link.
+    # shorter, for example through a symbolic link.
     if not fits_socket(control_socket):
         control_socket = Path(named_socket or folder / "control.sock")
     return Target(
@@ -232,7 +233,7 @@ def _absolute_path(path: str | os.PathLike[str]) -> Path:
     """Return a path that keeps its meaning when the program changes its working directory.
 
     The program may have changed its directory already. So a relative path that does not exist is
-    also looked up in the working directory at the time of `import gossipd`.
+    also looked up in FIRST_FOLDER, the working directory at the time of `import gossipd`.
     """
     earlier = Path(FIRST_FOLDER, path)
     if os.path.exists(earlier) and not os.path.exists(path):
@@ -261,7 +262,9 @@ def _timeout(seconds: float | str | None) -> float:
 
 
 def _typed_by_method(function: Callable[..., Any]) -> CallFunction[Target]:
-    """Tell type checkers the result of each method, without importing the types."""
+    """A decorator that changes nothing at run time. It tells type checkers which result `call`
+    gives for each method of the API.
+    """
     return function
 
 

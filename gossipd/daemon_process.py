@@ -2,8 +2,8 @@
 
 Rules kept here:
 - the daemon has its own session, so neither Ctrl-C nor an interrupted notebook cell reaches it;
-- its flags are passed through a pipe (`cli.child`), because they may contain a ticket. Other users
-  could read a ticket on a command line, and a job's code could read it in the environment;
+- its entry point `cli.child` gets the flags through a pipe, because they may contain a ticket.
+  Other users could read that on a command line, and a job's code in the environment;
 - all its output goes to the log file in its data directory. That includes the *announcement*, the
   JSON line that `gossipd start --json` prints when the daemon is ready;
 - a start that fails or is interrupted leaves no process behind.
@@ -45,7 +45,7 @@ class Lifetime(enum.Enum):
     """When a daemon stops by itself."""
 
     WITH_PARENT = enum.auto()  # when this process ends, however that happens
-    # Like WITH_PARENT, but detected by the file locks of `cli.launcher.lifeline`.
+    # Like WITH_PARENT, but the daemon watches its launcher's file lock (`cli.launcher.lifeline`).
     WITH_LAUNCHER = enum.auto()
     DETACHED = enum.auto()  # never: the daemon outlives this process and the terminal
 
@@ -139,6 +139,7 @@ def start_daemon(
     flags = ["--log-format=text", *flags, "--json"]
     if lifetime is Lifetime.WITH_LAUNCHER:
         flags.append("--launched")
+    # `cli.child` reads this as JSON from its standard input.
     request = {
         "flags": flags,
         "socket": str(socket_path or data_dir.absolute() / "control.sock"),
@@ -210,5 +211,5 @@ def _await_ready(
 def open_log(path: Path) -> BinaryIO:
     """Open the file for a new daemon's output, and make its data directory. Raises OSError."""
     make_private_folder(path.parent)
-    os.close(open_private(path, os.O_WRONLY | os.O_CREAT))
+    os.close(open_private(path, os.O_WRONLY | os.O_CREAT))  # a new log is only for this user
     return processes.open_log(path)

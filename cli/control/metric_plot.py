@@ -23,6 +23,7 @@ if TYPE_CHECKING:
 
 # The prefix of the metrics that a training script reports.
 REPORTED = "reported."
+# The titles of gossipd's own metrics that are drawn by default, by their names in a stored round.
 TITLES = {"loss": "training loss", "accuracy_after": "accuracy", "test_loss": "held-out loss"}
 # Maps a metric's name in the table of `gossipctl job runs` to its name in a stored round.
 OF_TABLE = {"train_loss": "loss", "loss": "test_loss", "accuracy": "accuracy_after"}
@@ -38,7 +39,7 @@ MAX_PANELS = 12  # unless the user names the metrics
 # Limits in characters; longer texts are shortened. A label begins with its run's number, so it
 # stays unique.
 MAX_LABEL = 64
-MAX_SETTING = 28  # one key of a label, with its value
+MAX_SETTING = 28  # one of a label's comma-separated parts, such as "lr=0.01"
 MAX_TITLE = 40
 MAX_LEGEND_LINES = 20
 
@@ -121,8 +122,8 @@ def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
     """Choose which of the stored metrics `names` get a panel. Raises ControlError."""
     names = list(dict.fromkeys(names))
     short = [name.removeprefix(REPORTED) for name in names]
-    # Maps what the user may write to the stored name: that name itself, as in the CSV export, or
-    # the name in the table of runs. If two collide, the later line here wins.
+    # `known` maps each name that the user may write to the stored name. In rising priority, the
+    # user may write the stored name, the name in the table of runs, or a script's own name.
     known = {name: name for name in names}
     known |= {title: name for title, name in OF_TABLE.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]

@@ -49,7 +49,7 @@ async def add(
         raise refused(Message.of(error)) from None
     await note_run(node.config.data_dir, added.name, added.run)
     answer = _membership(added)
-    if warning := weakness(parsed):
+    if warning := weakness(parsed):  # settings that are allowed, but work badly
         answer["warning"] = warning
     return answer
 
@@ -81,8 +81,8 @@ async def join(
 )
 async def leave(node: Node, /, name: JobName) -> JobMembership:
     """Train a job of job.list no longer. Its model and its approval stay, and the others go on."""
-    # This set is empty unless updates repeat. If they do, the difference to later sums without this
-    # peer could reveal its update.
+    # If updates repeat, the difference between this peer's last secure sum and later sums without
+    # it could reveal its update. `last_sum_members` is empty unless there is that risk.
     is_exposed = named(node, name).approval_keeper.last_sum_members()
     answer = await _take_part(node, name, Terms(joined=False))
     if is_exposed:
@@ -103,6 +103,7 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
 
 
 async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
+    """Join or leave a job, as the owner's choices in `terms` say."""
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")
@@ -141,6 +142,7 @@ def _list_entry(job: LocalJob) -> ListedJob:
     assert posted is not None
     brief = posted.brief()
     leader = brief["author"]
+    # The members that train the job: they have a learner, and have not withdrawn.
     trainers = [
         entry.peer_id
         for entry in local.overlay.members.live()

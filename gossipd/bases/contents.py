@@ -20,6 +20,7 @@ WEIGHTS = "model.safetensors"
 INDEX = "model.safetensors.index.json"
 PICKLES = (".bin", ".pt", ".pth", ".ckpt", ".pkl")
 VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt")
+# The JSON files in which external settings are refused. PROCESSOR is "processor_config.json".
 TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
 T5 = ("t5", "mt5", "umt5")  # model types of which only the encoder half is used
 EXAMPLES = "such as timm/resnet18.a1_in1k or sentence-transformers/all-MiniLM-L6-v2"
@@ -94,17 +95,20 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
         _refuse_external_settings(settings(folder, file), file)
     config = settings(folder, "config.json")
     needed = ["config.json", *weights]
-    if WEIGHTS not in weights:
+    if WEIGHTS not in weights:  # the weights are in shards
         needed.append(INDEX)
+    # timm writes the key "architecture". transformers writes "architectures" and a "model_type",
+    # which is "timm_wrapper" if it has only wrapped a model of timm.
     if "architecture" in config and config.get("model_type", "timm_wrapper") == "timm_wrapper":
         return Contents(PICTURES, "timm", tuple(sorted(needed)), weights)
     if _kind(folder, config, names) == PICTURES:
         files = [*needed, _image_processor(folder, names)]
         return Contents(PICTURES, "transformers", tuple(sorted(files)), weights)
-    # A text model also needs the other files with allowed names, such as the tokenizer's.
+    # A text model also needs the other files that a pin may list (FILE_NAME), such as the
+    # tokenizer's.
     for name in names:
         is_network = name.startswith(("model.", "model-")) or name in needed
-        # With tokenizer.json, the older vocabulary files are not needed.
+        # tokenizer.json replaces the older vocabulary files, also SentencePiece's *.model.
         is_spare = "tokenizer.json" in names and (name in VOCABULARIES or name.endswith(".model"))
         if FILE_NAME.fullmatch(name) and not is_network and not is_spare and name != PROCESSOR:
             needed.append(name)
@@ -117,7 +121,7 @@ def _weights(folder: Path, names: Collection[str]) -> tuple[str, ...]:
         return (WEIGHTS,)
     if INDEX in names:
         # The weights are split into several files (shards). The index maps each tensor to its file.
-        # An index without any file fails the check below, with the placeholder "weights".
+        # If it lists no file, the placeholder "weights" makes the check below fail.
         places = settings(folder, INDEX).get("weight_map")
         shards = sorted({str(file) for file in places.values()}) if isinstance(places, dict) else []
         for shard in shards or ["weights"]:

@@ -23,7 +23,7 @@ from gossipd.printable import printable
 # On a CPU, larger batches are not faster, and need more memory.
 PICTURES_AT_ONCE = 8
 TOKENS_AT_ONCE = 2048
-TEXTS_SORTED_AT_ONCE = 1024
+TEXTS_SORTED_AT_ONCE = 1024  # by length, in `_token_features`
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,8 +55,9 @@ class Encoder:
     - `kind`: PICTURES or TEXTS;
     - `width`: the number of features;
     - `is_whole`: if false, pictures are cropped and texts are cut as the base's library does. If
-      true, the whole picture is resized, and a long text is read in several windows. `prepared_by`
-      sets it from version 4 of the preparation on.
+      true, the whole picture is resized, and up to TEXT_TOKENS of a text are read in *windows*,
+      parts that are short enough for the base. It is true from version 4 (WHOLE) of the preparation
+      on; see `prepared_by`.
     """
 
     def __init__(
@@ -120,7 +121,9 @@ class Encoder:
         return other
 
     def cut(self, texts: Iterable[str], *, length: int | None = None) -> Cut:
-        """Measure how much of these texts is cut off by `features`, or by `prepare` at `length`."""
+        """Measure how much of these texts `features` cuts off. If `length` is given, measure what
+        `prepare` cuts off with that `length` instead.
+        """
         if self.is_whole and not length:
             limit = TEXT_TOKENS  # several windows together read more than the base's own limit
         else:
@@ -133,9 +136,9 @@ class Encoder:
     def prepare(self, records: Sequence[Any], *, length: int | None = None) -> Tensor:
         """Convert at least one record to the input of `body`.
 
-        Pictures: float32 [n, channels, height, width]. Texts: token ids, int64 [n, length], filled
-        with PADDING (-1). Texts are cut to `length` tokens and to the base's limit. By default, the
-        longest text gives the length."""
+        Pictures become float32 [n, channels, height, width]. Texts become token ids, int64
+        [n, length], padded with -1. They are cut to `length` tokens and to the base's limit. By
+        default, the longest text gives the length."""
         if self.kind == PICTURES:
             return torch.stack([self._picture(picture) for picture in records])
         return self._tokenizer(records, length)
@@ -166,12 +169,11 @@ class Encoder:
 
     def _picture(self, picture: Any) -> Tensor:
         assert isinstance(self._prepare, picture_bodies.Views)
+        # `published` prepares a picture as the base's authors do, usually by cropping the middle.
         return (self._prepare.whole if self.is_whole else self._prepare.published)(picture)
 
     def _window_features(self, texts: Sequence[str]) -> Tensor:
-        """Split each text into windows that the base can read, and return the mean of the windows'
-        features, scaled to the norm LENGTH.
-        """
+        """Return for each text the mean of its windows' features, scaled to the norm LENGTH."""
         windows = self._tokenizer.windows(texts)
         features = self._token_features(text_bodies.padded([*itertools.chain(*windows)]))
         means = [of_text.mean(0) for of_text in torch.split(features, [*map(len, windows)])]

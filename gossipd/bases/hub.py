@@ -24,7 +24,7 @@ from gossipd.printable import printable
 # The timeout of a request for metadata. Without it, a firewall that drops packets would let the
 # library wait and retry for minutes.
 ANSWER_S = 8.0
-# The HTTP statuses after which a request is repeated.
+# The HTTP statuses after which a request is repeated: "Too Many Requests", "Service Unavailable".
 BUSY = (429, 503)
 WAITS_S = (1.0, 2.0, 4.0, 8.0, 16.0)  # the pauses before retries, unless the hub asks for more
 # The limit for all pauses of one request together. The hub's rate limit counts requests over five
@@ -63,8 +63,7 @@ def address() -> str:
 
 
 def listing(name: str, revision: str | None = None, *, say: Tell = None) -> Listing:
-    """Ask the hub for a model's revision and files. Each request gets ANSWER_S. Raises Unreachable,
-    BaseError."""
+    """Ask the hub for a model's revision and files. Raises Unreachable, BaseError."""
     client = _client()
     answers: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
@@ -133,6 +132,7 @@ def _with_retries(ask: Callable[[], Answer], name: str, say: Tell) -> Answer:
             if not busy:
                 raise _translated(error, name) from error
             finding = f"{address()} is busy (HTTP {busy[0].status_code})"
+            # Give up if no retry is left, or if the next pause would take too long.
             if (
                 not waits_s
                 or (wait_s := max(waits_s.pop(0), _requested_wait_s(busy[0].headers))) > left_s
@@ -181,7 +181,7 @@ def _translated(error: Exception, name: str) -> BaseError:
         )
     if "OfflineModeIsEnabled" in kinds:
         return Unreachable("HF_HUB_OFFLINE forbids asking the hub")
-    if isinstance(error, OSError) and error.filename:
+    if isinstance(error, OSError) and error.filename:  # the error is a file's, not the network's
         return BaseError(f"Hugging Face's cache cannot be written ({error}); set HF_HOME")
     detail = printable(str(error).partition("\n")[0][:200]) or type(error).__name__
     return Unreachable(f"{address()} cannot be reached: {detail}")

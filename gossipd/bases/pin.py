@@ -4,7 +4,7 @@ A job stores the pin in `model.pinned`, and an exported model in its metadata. S
 other peers and from model files, and reading it checks everything:
 - file names are from a fixed list: weights as safetensors, JSON and vocabularies, never code or
   pickles, and never a path that leaves the base's folder;
-- a name on the hub is `owner/model`, never an address;
+- a name on the Hugging Face Hub (the *hub*) is `owner/model`, never an address;
 - all texts are short and printable, because users see them.
 """
 
@@ -42,9 +42,9 @@ MAX_OTHER_BYTES = 1 << 27  # of any other file; tokenizers have up to 35 MB
 MAX_WIDTH = 1 << 16  # the most features that a base may compute for one input
 MAX_TEXT = 200  # the most characters in a text field of a pin
 PROCESSOR = "processor_config.json"  # transformers 5 saves the image processor of CLIP in it
-# A key in the pin of an exported model that reads whole pictures and long texts. gossipd 0.2.0
-# would silently crop and cut them. But that release refuses a pin with an unknown key, and prints
-# the key. So the key is itself the error message.
+# An export adds this key to the pin if its model reads whole pictures and long texts, which gossipd
+# 0.2.0 would silently crop and cut. That release refuses a pin with an unknown key, and prints the
+# key. So the key is itself the error message. Later releases ignore it.
 NEEDS_UPGRADE = "this model needs gossipd 0.3.0 or later: upgrade gossipd"
 
 
@@ -65,7 +65,7 @@ class File:
 class Base:
     """The pin of a base.
 
-    - `name`: the name on the Hugging Face Hub, or the name of a folder if `revision` is '';
+    - `name`: the name on the hub, or the name of a folder if `revision` is '';
     - `kind`: PICTURES or TEXTS;
     - `library`: "timm" or "transformers";
     - `files`: the size and hash of each file;
@@ -128,7 +128,8 @@ class Base:
             "library": self.library,
             "width": self.width,
             **{key: value for key, value in optional.items() if value},
-            # gossipd 0.2.0 would send a gated base to other peers, but refuses this unknown key.
+            # Only a gated base gets this key, because gossipd 0.2.0 refuses a pin that has it. That
+            # refusal is wanted, since the release would send the base to other peers.
             **({"gated": True} if self.gated else {}),
             "files": {file.name: {"size": file.size, "sha256": file.sha256} for file in self.files},
         }
@@ -194,7 +195,7 @@ def _files(table: object) -> tuple[File, ...]:
 
 
 def is_hub_name(text: str) -> bool:
-    """Whether a model on the hub can have this name."""
+    """Whether a model on the hub can have this name. The hub forbids ".." and "--"."""
     return HUB_NAME.fullmatch(text) is not None and ".." not in text and "--" not in text
 
 

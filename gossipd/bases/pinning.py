@@ -74,15 +74,17 @@ def described(folder: Path, *, width: int, licence: str = "") -> Base:
     contents = contents_of(folder)
     path = Path(os.path.abspath(folder)).as_posix()
     name = name_of(path)
-    # In Hugging Face's cache, the path ends in models--OWNER--MODEL/snapshots/REVISION. If that has
-    # no valid name on the hub, `name_of` returns REVISION, and the base counts as a plain folder.
+    # In Hugging Face's cache, the path ends in models--OWNER--MODEL/snapshots/REVISION, and
+    # `snapshot[2]` is the REVISION. If OWNER/MODEL is no valid name on the hub, then `name` is the
+    # REVISION too. Such a base counts as a plain folder, which has no revision.
     snapshot = SNAPSHOT.fullmatch(path)
     revision = snapshot[2] if snapshot and name != snapshot[2] else ""
     card = folder / "README.md"
     card_text = card.read_text("utf-8", "replace") if card.is_file() else ""
     prefix = _prefix(folder, name, card_text) if contents.kind == TEXTS else ""
     licence = licence or _licence(card_text)
-    # Without the hub, the only sign of a gated model is the keys `extra_gated_…` in its model card.
+    # The users of a *gated* model must accept its terms. Without the hub, only the keys
+    # `extra_gated_…` in its model card show that.
     gated = bool(re.search("^extra_gated_", _front_matter(card_text), re.MULTILINE))
     # If the folder is a copy of a stored base, keep what its pin says.
     if (earlier := pin_in(folder)) and not wrong_files(folder, earlier):
@@ -128,8 +130,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
                 ),
             )
         ) from error
-    # Download the small JSON settings first. They may show that the base cannot be used, which
-    # saves downloading its weights.
+    # Download the small JSON settings first, without the large vocabularies. The settings may show
+    # that the base cannot be used, which saves downloading its weights.
     settings_files = [
         file for file in listed.files if FILE_NAME.fullmatch(file) and file.endswith(".json")
     ]
@@ -137,8 +139,8 @@ def _from_hub(name: str, say: Say | None) -> tuple[Path, hub.Listing | None]:
         file for file in settings_files if file not in ("tokenizer.json", "vocab.json")
     ]
     paths = [hub.download(name, listed.revision, file, say=say) for file in settings_files]
-    # The files are in the model's folder or in its sub-folders, which sort after it. Without any
-    # file, take a folder that does not exist; `contents_of` then says what the model lacks.
+    # `min` finds the model's own folder, because its sub-folders sort after it. Without any file,
+    # take a folder that does not exist; `contents_of` then says what the model lacks.
     folder = min((path.parent for path in paths), default=hub.cache() / "nothing")
     contents = contents_of(folder, listed.files)
     if not is_installed(contents.library):

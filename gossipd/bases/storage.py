@@ -1,11 +1,11 @@
-"""Stores bases in a folder (`bases_dir`), each in a sub-folder that is named by its digest.
+"""Stores bases in a folder (`bases_dir`), each in a sub-folder that is named by its pin's digest.
 
-A peer uses `<data dir>/bases`; programs without a daemon use `user_bases_dir()`.
+A peer uses `<data dir>/bases`; programs without a daemon use the user's cache, `user_bases_dir()`.
 
 Rules kept here:
 - a base's folder appears atomically, after all its files have been checked against the pin;
-- the folder has copies of the pinned files and the pin itself, and nothing else. So other files in
-  the folder that they came from cannot change the model;
+- that folder has only the pin and copies of the pinned files, so no other file can change the
+  model;
 - only `take` contacts the hub, and only if `may_download` is true.
 """
 
@@ -135,7 +135,7 @@ def take(
     if not wrong_files(folder := folder_of(bases_dir, base), base):
         return folder
     sources = [*sources]
-    places = [folder, *_places(base, sources)]
+    places = [folder, *_places(base, sources)]  # a damaged `folder` may still have good files
     paths: dict[File, Path] = {}
     for file in base.files:
         for place in places:
@@ -153,6 +153,7 @@ def take(
             shutil.copyfile(path, copies / file.name)
         _refuse(wrong_files(copies, base), paths, base)
         folder = _publish(copies, bases_dir, base)
+    # The files that a daemon has collected from other peers are no longer needed.
     files.remove_tree(partial_of(bases_dir, base), ignore_errors=True)
     return folder
 
@@ -188,7 +189,7 @@ def _download(
         except BaseError as error:
             reason = f"cannot be downloaded ({error})"
             cause = error
-    # A lacking file that exists in a source has other contents there.
+    # If a source has a file with a lacking file's name, its contents must be wrong. Say so.
     mismatches = [
         f"{source / file.name} is not the pinned file. "
         for source in sources
@@ -212,10 +213,10 @@ def _places(base: Base, sources: list[Path]) -> Iterator[Path]:
     for source in (*sources, *named):
         source = source.expanduser()
         yield from (source, source / base.digest, source / BASES / base.digest)
-        for name in (base.name, base.name.rpartition("/")[2]):
+        for name in (base.name, base.name.rpartition("/")[2]):  # OWNER/MODEL, and MODEL
             with contextlib.suppress(ValueError):  # a name such as "D:" is not valid on this system
                 yield inside(source, name)
-        yield from hub.snapshots(base.name, source)
+        yield from hub.snapshots(base.name, source)  # it may be a copy of Hugging Face's cache
     yield folder_of(user_bases_dir(), base)
     yield from hub.snapshots(base.name)
 
@@ -254,7 +255,7 @@ def find(
     with `bases_dirs` as its sources.
     """
     bases_dirs = [*bases_dirs]
-    # A folder that is named by the digest may be a stored base, as `find` has returned it.
+    # An entry of `bases_dirs` may also be the base's own folder, such as an earlier call's result.
     folders = [
         place if place.name == base.digest else folder_of(place, base) for place in bases_dirs
     ]

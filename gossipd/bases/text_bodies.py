@@ -29,8 +29,8 @@ from gossipd.inputs.preparation import TEXT_TOKENS
 PADDING = -1  # no token has this id, so one tensor holds both the tokens and their mask
 MAX_TOKENS = 8192  # the most tokens in one input of the network, even if the base allows more
 USUAL_TOKENS = 512  # if the base names no limit
-# An upper bound on the characters of a token. A text is cut to this many characters for each
-# allowed token before it is tokenized.
+# An upper bound on the characters of a token. So that a huge text is not tokenized whole, it is
+# first cut to this many characters for each allowed token.
 CHARACTERS_A_TOKEN = 100
 # The pooling modes of sentence-transformers: the current name, and the name in older configs. The
 # order is the order in which sentence-transformers concatenates them.
@@ -73,7 +73,8 @@ class Tokenizer:
         # gives [CLS] a [SEP], and so the mask [1, 0, 1].
         special = self._tokenize("a", return_special_tokens_mask=True)["special_tokens_mask"]
         prefix = self._tokenize(self._prefix.strip(), add_special_tokens=False)["input_ids"]
-        # `before` and `after` count the tokens that every window repeats at its start and end.
+        # `before` and `after` count the tokens that every window repeats at its start and end. At
+        # most half a window of the prefix is repeated, so that room for the text remains.
         before = special.index(0) + min(len(prefix), self.limit // 2)
         after = special[::-1].index(0)
         windows = []
@@ -116,7 +117,7 @@ class TextBody(Body):
     """The network of a base for texts. It takes token ids in any dtype that holds them exactly, so
     also as float32.
 
-    If the attribute `trims` is true, columns that have only padding are dropped first. That is
+    If the attribute `trims` is true, a batch is first shortened to its longest text. That is
     faster, but impossible under torch.func.vmap.
     """
 
@@ -171,7 +172,8 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
             f"its tokenizer has {len(library_tokenizer):,} tokens and its network {known:,}; save"
             " the model's own tokenizer into its folder"
         )
-    # The most tokens of one input: what the configs allow, but no more than there are positions.
+    # `limit` is the most tokens of one input. It comes from the configs, but must not exceed the
+    # number of the network's position embeddings.
     sentence_config = settings(folder, "sentence_bert_config.json")
     limit = sentence_config.get("max_seq_length") or library_tokenizer.model_max_length
     if (max_positions := getattr(config, "max_position_embeddings", 0)) > 0:
@@ -180,7 +182,7 @@ def of_transformers(folder: Path, prefix: str) -> tuple[Body, Tokenizer]:
         table = getattr(getattr(network, "embeddings", None), "position_embeddings", None)
         skipped = getattr(table, "padding_idx", None)
         limit = min(limit, max_positions - (0 if skipped is None else skipped + 1))
-    # Transformers gives a huge number if a tokenizer has no limit.
+    # transformers gives a huge `model_max_length` if a tokenizer has no limit.
     limit = USUAL_TOKENS if limit > 1e9 else min(int(limit), MAX_TOKENS)
     tokenizer = Tokenizer(
         library_tokenizer,

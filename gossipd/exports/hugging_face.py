@@ -54,7 +54,7 @@ def describe_to(channel: JsonChannel, model: Any, weights: Weights, tokenizer: A
                 say(f"this model cannot be exported as a folder: {reason}. Save it in the script")
                 file.seek(0)
                 file.truncate()
-                archive.write_refusal(file, reason)
+                archive.write_refusal(file, reason)  # so that a later export can name the reason
             file.flush()
             channel.send("folder", segments=[file.fileno()])
     except OSError as error:
@@ -73,9 +73,9 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
     state = {unwrapped_name(model, k): v for k, v in model.state_dict(keep_vars=True).items()}
     state = {name: value for name, value in state.items() if isinstance(value, torch.Tensor)}
     exchanged = [name for name, _ in (*weights.parameters, *weights.buffers)]
-    # Let the library rename stand-ins of the tensors, and find each one's original by its `id()`.
-    # The stand-ins are on the device `meta` and have no values, so the library neither copies
-    # weights nor gathers them from other processes.
+    # The library gets *stand-ins*: tensors without values, on the device `meta`. So it neither
+    # copies weights nor gathers them from other processes. It returns the stand-ins under their
+    # saved names, and the `id()` of each leads back to its original.
     meta_state, model_name_by_meta_id = _stand_ins(state, exchanged)
     has_adapter = _is_instance_of(model, "peft", "PeftModel") or getattr(
         model, "_hf_peft_config_loaded", False
@@ -98,6 +98,7 @@ def saved_as(model: Any, weights: Weights, tokenizer: Any, folder: Path) -> arch
         for name, t in tensors_by_saved_name.items()
     }
     frozen_names = frozenset(source for source, _ in tensors.values()).difference(exchanged)
+    # `to_local` marks a DTensor, of which this process has only a shard.
     if sharded_names := [name for name in frozen_names if hasattr(state[name], "to_local")]:
         raise ValueError(f"the frozen tensor {min(sharded_names)} is divided among processes")
     if tokenizer is not None:
@@ -134,10 +135,11 @@ def _full_model_tensors(model: Any, state: State, folder: Path) -> State:
     if getattr(model, "hf_quantizer", None) is not None:
         raise ValueError("it is quantized")
     config = copy.deepcopy(model.config)
+    # Older releases of transformers call this setting `torch_dtype`.
     setattr(config, "dtype" if hasattr(config, "dtype") else "torch_dtype", model.dtype)
     # FSDP2 gives the model a subclass whose name begins with "FSDP".
     config.architectures = [type(model).__name__.removeprefix("FSDP")]
-    if getattr(model, "_auto_class", None) is not None:
+    if getattr(model, "_auto_class", None) is not None:  # the model's own code is saved with it
         from transformers.dynamic_module_utils import custom_object_save
 
         custom_object_save(model, str(folder), config=config)
@@ -190,6 +192,7 @@ def _adapter_tensors(model: Any, state: State, exchanged: list[str], folder: Pat
     ):
         raise ValueError("it trains several adapters")
     base = model.get_base_model() if is_wrapped else model
+    # Complete the configuration as PEFT's `save_pretrained` does.
     config = copy.copy(model.peft_config[active[0]])
     config.base_model_name_or_path = config.base_model_name_or_path or base.name_or_path or None
     config.inference_mode = True

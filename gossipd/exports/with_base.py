@@ -57,6 +57,7 @@ class ModelWithBase(Model):
         """The base, which is found and loaded at the first use. Raises BaseError (a ValueError),
         OSError.
         """
+        # If the base is not found, the error suggests this call.
         folder = self._search.folder("gossipd.load(FILE, base=FOLDER)")
         try:
             encoder = Encoder.of(folder, prefix=self.base.prefix)
@@ -76,8 +77,9 @@ class ModelWithBase(Model):
         return self.base.width if self._is_frozen else tuned.TOKENS
 
     def encoded(self, records: Iterable[Any]) -> Tensor:
-        """Convert texts or pictures to the network's inputs [n, …]. The pictures are results of
-        `gossipd.inputs.pictures.seen`.
+        """Convert texts, or Pillow images from `gossipd.inputs.pictures.seen`, to the network's
+        inputs [n, …]. A frozen base is not part of the network, so the inputs are its features. A
+        fine-tuned base is part of it, so they are pixels or token ids.
         """
         if self._is_frozen:
             return self.encoder.features(records)
@@ -92,6 +94,7 @@ class ModelWithBase(Model):
         if self.facts.get("columns"):
             return super().inputs(given)
         pictures = given if self._is_table(given) else [given]
+        # A Pillow image is recognized by its method `convert`.
         if not all(
             isinstance(picture, str | Path) or hasattr(picture, "convert") for picture in pictures
         ):
@@ -106,6 +109,7 @@ class ModelWithBase(Model):
         return x
 
     def picture_inputs(self, files: Sequence[Any]) -> tuple[Tensor, dict[int, PictureDamaged]]:
+        """Return the inputs of the readable pictures, and the others' errors by index."""
         damaged = {}
         image_settings = self.facts.get("images", {})
         pictures = each_seen(
@@ -123,7 +127,7 @@ class ModelWithBase(Model):
                 else:
                     yield picture
 
-        return self.encoded(readable()), damaged
+        return self.encoded(readable()), damaged  # reading the pictures fills `damaged`
 
     def _is_table(self, records: Any) -> bool:
         # A named tuple has `_fields`. It is one row, not a list of records.
@@ -176,4 +180,5 @@ class ModelWithBase(Model):
         make = super()._maker(factory)
         if not self._is_frozen:
             return tuned.maker(make, self.encoder, self.facts.get("columns"))
+        # A job's own function may ask for the encoder, with a parameter `base`.
         return functools.partial(make, base=self.encoder) if tuned.takes_base(make) else make

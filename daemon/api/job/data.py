@@ -1,7 +1,7 @@
 """The control API's methods with which peers agree on how to standardize a table's numeric columns.
 
-Each owner may share the rounded means and spreads of its own data, in a notice. The leader then
-submits the job again with the combined scale.
+Each owner views the rounded means and spreads of its data (`figures`), and may `share` them in a
+notice. The leader views the combined scale (`scales`), and submits the job with it (`agree`).
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ async def figures(job: LocalJob, /) -> OwnScales:
         # The scale of these columns refers to logarithms of the values.
         "logarithms": [name for name in own_figures if job_columns[name].log_around],
         "withheld": [name for name in scaled_names if name not in own_figures],
-        "least": max(MIN_ROWS, min_records),
+        "least": max(MIN_ROWS, min_records),  # the fewest records on which a figure may rest
     }
 
 
@@ -137,8 +137,8 @@ async def agree(job: LocalJob, /, run: Annotated[str, "the `run` of data.scales"
 
 
 async def _job_with_columns(job: LocalJob, posted: PostedJob) -> Job:
-    """Return the job's settings with its columns. If these are many, the posted job has only their
-    hash, and they may have to be fetched first. Raises RpcError.
+    """Return the job's settings with its columns. If the posted job has only their hash, they may
+    have to be fetched from a neighbour first. Raises RpcError.
     """
     try:
         # The callback would be told why the columns are not here yet; that is ignored.
@@ -155,6 +155,7 @@ def _figures_by_owner(job: LocalJob, run: str) -> dict[str, Figures]:
 def _job_with_scales(job: LocalJob) -> PostedJob:
     """Return the current job. Raises RpcError if it has no scale to agree on."""
     posted = job.posted
+    # `attached` is the hash that stands for the columns if they are many.
     if posted is None or not (posted.job.data.columns or posted.job.data.attached):
         raise job_invalid(NO_COLUMNS)
     if posted.job.privacy.active:

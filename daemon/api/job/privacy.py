@@ -43,8 +43,8 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
     """What neighbours can learn about this peer's records, and the limits to it."""
     posted = job.posted
     store = job.local.store
-    # EPSILON_UNKNOWN is set after a restore from a backup, until the owner declares what was spent
-    # since.
+    # RESULT has the leak meter's last result: how well a membership inference attack on this peer's
+    # model works. EPSILON_UNKNOWN is set from a restore of a backup until the owner's `confirm`.
     meter, restored = await store.in_thread(
         lambda: [store.get(key) for key in (RESULT, EPSILON_UNKNOWN)]
     )
@@ -62,6 +62,7 @@ async def show(job: LocalJob, /) -> PrivacyStatus:
         "declared": sum(by_run.values()),
         "declared_by_run": by_run,
         "restored": bool(restored),
+        # Whether only the owner's script knows how private the run is. This is no declared ε.
         "declared_by_script": job.is_declared_by_script or SCRIPT in uncounted_causes,
         "uncounted": uncounted_causes,
         # A warning about runs of earlier releases whose ε did not hold.
@@ -137,8 +138,8 @@ async def confirm(
     run = "" if posted is None else posted.run
     by_run = await store.in_thread(declared, store)
     by_run[run] = by_run.get(run, 0.0) + epsilon
-    # The declared ε is added to the current run, but any approved run may have spent it. So each of
-    # these gets an entry of 0. Having an entry marks that a run's budget may be used up.
+    # The declared ε is added to the current run, but any approved run may have spent it. So give
+    # each approved run an entry, even of 0, which marks it as a run that may have spent ε.
     if epsilon:
         for known_job in node.catalogue.jobs():
             if known_job.board.approval.run:
@@ -161,8 +162,8 @@ async def reset(node: Node, /) -> PrivacyReset:
             " data, reset, and gossipctl train start"
         )
         raise refused(message)
-    # `failed_runs` finds the runs whose ε did not hold from the counted steps, and stores their
-    # names. Call it before the steps are forgotten, so that the warning stays.
+    # `failed_runs` uses the counted steps to find the runs whose ε did not hold, and stores their
+    # names. Call it before the steps are forgotten, so that the warning about these runs stays.
     await store.in_thread(failed_runs, store, node.config.data_dir)
     await store.in_thread(store.forget_private_steps, {DECLARED: "{}", EPSILON_UNKNOWN: ""})
     node.report("privacy.reset", {})

@@ -1,9 +1,9 @@
 """Updates what a job's status shows: the newest round's metrics, and those of the last model.
 
-While rounds go on, the status has the newest evaluation and names its round. When the model stands
-still (a pause, a wait, the end, an import), the metrics belong to exactly the weights that
-`gossipctl model export` writes, or no metrics are shown. After a stop, they are the metrics of the
-checkpoint.
+These are `Results.metrics` and `Results.last`. While rounds go on, `last` has the newest evaluation
+and names its round. When the model stands still (a pause, a wait, the end, an import), `last`
+belongs to exactly the weights that `gossipctl model export` writes, or is None. After a stop, it
+has the checkpoint's metrics.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from learner.protocol.messages import Evaluate, Evaluated
 
 # The weight of the newest round in the moving average of the round time (`pace_s`).
 SMOOTHING = 0.05
-# The metrics that are measured on held-out records.
+# The metrics that are measured on held-out records. "before" and "after" refer to the mixing, and
+# "reported" has all metrics beyond loss and accuracy, by name.
 OF_HELD_OUT = ("accuracy_before", "accuracy_after", "test_loss", "reported")
 # The name of the training loss among final metrics, where `loss` means the evaluation's loss.
 TRAIN_LOSS = "train_loss"
@@ -33,7 +34,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
     """Update the status after a round. The metrics of the last evaluation stay until the next
     evaluation.
     """
-    # Step 1: the metrics. `reported` has the metrics beyond loss and accuracy, by name.
+    # Step 1: the metrics.
     results = progress.results
     newest = {key: value for key, value in result.to_json().items() if value is not None}
     if result.reported:
@@ -44,7 +45,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         results.counted = result.evaluation.counted if result.evaluation is not None else 0
     if result.evaluation is not None:
         _add_evaluation(results, result.evaluation, is_mixed=False)
-    # Step 2: how the time was spent. `partners_s` is the time lost to the partners' training.
+    # Step 2: how the time was spent. `partners_s` is the time lost while partners still trained.
     progress.round_at = time.time()
     round_s = result.round_s or 0.0
     partners_s = 0.0
@@ -59,8 +60,7 @@ def add_round(progress: Progress, result: RoundResult) -> None:
         )
     is_idle = progress.ending.has_script_ended and not result.steps_s
     progress.time_use.add(result, partners_s=partners_s, is_idle=is_idle)
-    # Step 3: the moving average of the time per round, which begins with its first value. With a
-    # plan, one result can cover several rounds (`span`).
+    # Step 3: the moving average of the time per round, which begins with its first value.
     pace_s = round_s / (1 if result.is_merge else result.span)
     results.pace_s += (pace_s - results.pace_s) * (SMOOTHING if results.pace_s else 1.0)
 
@@ -94,13 +94,13 @@ async def evaluate_last(
 
 
 def _add_evaluation(results: Results, evaluation: Evaluated, *, is_mixed: bool) -> None:
-    """Show an evaluation as the last model's metrics. If `is_mixed` is true, also write them over
-    the last round's metrics after mixing.
+    """Show an evaluation as the last model's metrics. If `is_mixed` is true, the model is still the
+    one that the last round has mixed, so the evaluation also replaces that round's metrics.
     """
     results.last = cast("ModelFigures", evaluation.last) or None
     if not evaluation.last:
         return
-    results.not_chosen = evaluation.not_chosen
+    results.not_chosen = evaluation.not_chosen  # why no best model can be chosen, or ''
     if is_mixed:
         results.metrics |= {
             "accuracy_after": evaluation.accuracy,
@@ -122,8 +122,8 @@ def show_checkpoint(results: Results, saved: Figures | None) -> None:
 
 
 def show_final(results: Results, last: Figures) -> None:
-    """Show the stored final metrics `last` again, because the current model is the model with which
-    the run has ended before.
+    """Show a run's stored final metrics `last` again. Call this if the run has ended before, and
+    still has the same model.
     """
     results.last = cast("ModelFigures", last) or None
     if not last:
