@@ -5,15 +5,15 @@ ClientApp, and gossipd's exchange replaces the strategy's aggregation.
 
 Rules kept here:
 - every peer runs the ServerApp up to its rounds, because the strategy writes the client's config;
-- all code of the server runs with random generators of its own (`gossipd.flower.generators`);
+- the server has its own random generators. `generators.swapped()` changes to the other side's;
 - the server's evaluation, and its code after the rounds, run at every real peer. In a trial, they
   run only at the peer with the first part of the data, because all peers would write the same
   files. The laboratory shows no output, and skips the evaluation;
 - a failure of the server's evaluation does not end the training, because some peers may lack the
   data for it;
-- `scaffold` corrects the gradients only on request. An app's rounds are whole epochs. With such
-  long rounds, and a learning rate near the largest that FedAvg tolerates, a corrected model does
-  not learn at all.
+- `scaffold` corrects the gradients only with `--correct`, because an app's rounds are whole epochs.
+  With such long rounds, and a learning rate near the largest that FedAvg tolerates, a corrected
+  model does not learn at all.
 """
 
 from __future__ import annotations
@@ -45,7 +45,9 @@ from gossipd.script.terminal import say
 # The name of the run if the app has no run config. `fit_job`, which sets the number of rounds, is
 # applied only to a run that has a name or a config.
 RUN_WITHOUT_CONFIG = "flower"
+# Why the gradients are not corrected, by default.
 NOT_ASKED = "a Flower app does that only with --correct after its folder"
+# The remedy if the app raises a KeyError.
 KEY_REMEDY = (
     "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
 )
@@ -63,7 +65,8 @@ def run_app(
     """Train the app in `folder` until the run is finished.
 
     - `node_config`: further values for the ClientApp's node config, besides this peer's partition;
-    - `waived`: the protections that the app may ask for, and that the owner trains without;
+    - `waived`: Flower's privacy protections that the owner agrees to train without. gossipd does
+      not run them, so it refuses an app that needs any other (`Protections`);
     - `corrects`: whether to correct the client's gradients. If false, the result equals FedAvg's.
 
     Raises NotRunning, Refused, or what the app raises."""
@@ -90,8 +93,11 @@ def run_app(
 
 
 def _load_client(folder: AppFolder) -> tuple[Any, Generators]:
-    """Import the ClientApp, and set the server's random generators apart."""
+    """Import the ClientApp, and create the server's random generators. Their seeds derive from the
+    client's generators, so the order matters.
+    """
     if laboratory_folder() is None:
+        # Import first, because the app may set a seed.
         client_app = folder.load(folder.client_app)
         return client_app, Generators()
     generators = Generators()  # the same at all owners, so that their first weights are equal
@@ -118,17 +124,19 @@ def _train(
 
     def fit_job(job: JobTable) -> JobTable:
         """Adapt the job's settings to the strategy's rounds and to FedAvg's weighting."""
+        # Refuse an app that needs secure aggregation before a run without it is submitted.
         if not job["privacy"].get("secure_aggregation"):
             protections.check_unmasked()
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
     client = _ServedClient(app, strategy, generators)
+    # The configs for `fit` and `evaluate` are empty, because the strategy writes them.
     calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
     with generators.swapped():
         first = strategy.first()
     training = Training(
         calls,
-        first or calls.first(),
+        first or calls.first(),  # the initial parameters: the strategy's, or else the client's
         correction=None if is_alone() else FitCorrection(why_off="" if corrects else NOT_ASKED),
         on_dropped_fit=app.clear_state,
     )

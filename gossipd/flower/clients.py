@@ -1,7 +1,7 @@
 """Wraps Flower's NumPyClient, Client, ClientApp and client_fn in one interface, `Client`.
 
-A NumPyClient is called directly, so Flower need not be installed. A ClientApp gets the messages
-that Flower's FedAvg would send it, and Flower is imported only to build these messages.
+`Direct` calls a NumPyClient, so Flower need not be installed. The other kinds become a ClientApp,
+to which `App` sends the messages that Flower's FedAvg would send. Only then is Flower imported.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ VALID_S = 365 * 24 * 3600.0  # a message's time to live: one year, so it never e
 class Result:
     """The result of a client's `fit` or `evaluate`.
 
-    - `arrays`: the parameters after `fit`; empty after `evaluate`;
+    - `arrays`: the parameters after `fit`, as numpy arrays by name; empty after `evaluate`;
     - `count`: the number of examples that were used;
     - `metrics`: the client's metrics. After `evaluate`, they include the loss.
     """
@@ -102,8 +102,9 @@ class Request:
 
 
 class App:
-    """A `Client` that sends messages to a ClientApp. The app has either a `client_fn`, or functions
-    that handle messages.
+    """A `Client` that sends messages to a ClientApp. An app of the older style has a `client_fn`,
+    and a newer one has functions that handle messages. The two name a message's *records*
+    differently, which are Flower's containers for arrays, configs and metrics.
     """
 
     def __init__(self, app: Any, node_config: Config, run_config: Config) -> None:
@@ -111,12 +112,13 @@ class App:
 
         self._app = app
         self._has_client_fn = _has_client_fn(app)
+        # The arguments are the run's id, the node's id, the node config, the state, the run config.
         self._context = Context(0, 1, dict(node_config), RecordDict(), dict(run_config))
 
     def first(self) -> Named:
         from flwr.app import ConfigRecord, RecordDict
 
-        if not self._has_client_fn:
+        if not self._has_client_fn:  # only the older style has a message that asks for parameters
             return {}
         content = RecordDict({"getparametersins.config": ConfigRecord()})
         return _arrays(self._ask(Request("get_parameters", content), 0))
@@ -149,7 +151,9 @@ class App:
     def answer_fit(
         self, request: Request, arrays: Named, round: int, *, count_key: str = COUNT
     ) -> Result:
-        """Let the app train. The result's arrays are ordered like the request's `arrays`."""
+        """Let the app train on a `request`, which a strategy may have written. The result's arrays
+        are ordered like `arrays`.
+        """
         reply = self._ask(request, round)
         new = _arrays(reply)
         if new.keys() == arrays.keys():  # a reply may list them in any order

@@ -68,8 +68,9 @@ class FitCorrection:
 
     def __init__(self, *, why_off: str = "") -> None:
         """`why_off` is the reason why the correction is switched off, or '' if it is on."""
-        self.step_factor = 1.0
-        self.optimizer_kind = ""
+        self.step_factor = 1.0  # multiplies the length of each corrected step; the learner sets it
+        self.optimizer_kind = ""  # "sgd", "adaptive" or '', for the learner's choice of that factor
+        # NO_EXAMPLES stays the reason unless the early fit trains, and `_end_fit` replaces it.
         self.why_uncorrected = why_off or NO_EXAMPLES
         """Why the gradients cannot be corrected; '' once the early fit has matched all weights. The
         learner shows this reason to the peer's owner.
@@ -79,7 +80,7 @@ class FitCorrection:
         self._matches: list[int | None] | None = None
         self._is_early_fit = not why_off  # whether the next or current fit is the early fit
         self._is_wanted = False  # whether the learner has asked to correct this turn
-        # [2, values], in the order of the arrays. numpy lacks bfloat16, so the bits are uint16.
+        # bfloat16 [2, values], in the order of the arrays. numpy lacks that type, so it is uint16.
         self._correction_and_lookahead: Array | None = None
         self._mean: Array | None = None  # the last fit's mean gradient, float32 [values]
         self._printed_reasons: set[str] = set()
@@ -116,7 +117,7 @@ class FitCorrection:
         if not (self._is_early_fit or self._is_wanted):
             return fit()
         if "torch" in sys.modules:
-            listen_to_steps(self)
+            listen_to_steps(self)  # each optimizer's step now calls `before_step`
         self._start = list(arrays.values())
         self._obstacle = ""
         try:
@@ -149,7 +150,7 @@ class FitCorrection:
         if any(hasattr(weight, "grad_sample") for weight in weights):
             return IS_PRIVATE
         optimizers = Optimizers(optimizer)
-        if len(optimizers.with_wrappers) > 1:
+        if len(optimizers.with_wrappers) > 1:  # this optimizer wraps another
             return SEVERAL_OPTIMIZERS
         if reason := why_not_corrected(optimizers, weights):
             return reason
@@ -164,11 +165,10 @@ class FitCorrection:
         # Give up if a weight has lost all its candidates.
         if any(before and not after for before, after in zip(candidates, matching, strict=True)):
             return OTHER_START
-        # The optimizer's first step has already begun, so the correction must join that step.
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
         correction.step_factor = self.step_factor if self._is_wanted else 1.0
-        correction.join_step(optimizer)
+        correction.join_step(optimizer)  # the optimizer's first step has begun already
         self._fit_optimizer = _FitOptimizer(optimizer, weights, matching, correction)
         return ""
 
@@ -250,13 +250,13 @@ def _equal_arrays(
 
 
 def _are_equal(values: Array, array: Array) -> bool:
-    # The first values tell most of a large model's arrays apart, without a pass over them.
+    # Compare the first element first. That tells most arrays apart without reading them whole.
     if values.shape != array.shape or (values.size and values.flat[0] != np.float32(array.flat[0])):
         return False
     return np.array_equal(values, array.astype(np.float32, copy=False))
 
 
 def _slices(sizes: list[int]) -> list[slice]:
-    """Return the parts of a vector that has arrays of these sizes."""
+    """Return each array's slice in a flat vector that joins arrays of these sizes."""
     bounds = itertools.accumulate(sizes, initial=0)
     return [slice(begin, end) for begin, end in itertools.pairwise(bounds)]

@@ -41,7 +41,7 @@ from gossipd.flower.strategies import (
 from gossipd.script.protocol import Refused
 from gossipd.script.terminal import say
 
-MIN_NODES = 100  # the fake nodes, enough for an app that waits for some nodes
+MIN_NODES = 100  # in `_Grid`; enough for an app that waits until some clients are connected
 USE_A_STRATEGY = (
     "gossipd runs apps that train one model with a strategy, such as FedAvg().start(…). For"
     " another client, call gossipd.flower.run in a script (gossipd manual flower)"
@@ -72,7 +72,9 @@ class _SendsMessages(BaseException):
 
 
 class _Grid(Grid):  # type: ignore[misc]
-    """The app's fake Grid. It has node ids for strategies to sample, and sends no messages."""
+    """A fake of Flower's Grid, through which a ServerApp reaches its clients, the *nodes*. It has
+    node ids for strategies to sample, and sends no messages.
+    """
 
     def __init__(self) -> None:
         self._nodes = MIN_NODES
@@ -110,18 +112,20 @@ class ServerRun:
     def __init__(
         self, train: Callable[[Strategy], Outcome], on_secure_aggregation: Callable[[], None]
     ) -> None:
-        """`on_secure_aggregation` is called before `train` if the app's workflow has SecAgg."""
+        """`train` trains with gossipd for the app's strategy. `on_secure_aggregation` is called
+        before it if the app's workflow asks for Flower's secure aggregation.
+        """
         self._train = train
         self._on_secure_aggregation = on_secure_aggregation
         self._grid = _Grid()
         self._has_trained = False
-        self._history = History()  # of a legacy strategy, after the training
+        self._history = History()  # the metrics from `_fit`, which `_run_workflow` needs too
 
     def run(self, app: Any, run_config: Config) -> None:
         """Run the ServerApp. Raises Refused for an app without a strategy, and whatever the app or
         `train` raises.
         """
-        # The arguments are the run's id, the server's node id, the node config, and the state.
+        # The first arguments are the run's id, the server's node id, the node config and the state.
         context = Context(0, 1, {}, RecordDict(), dict(run_config))
         self._enable_messages(context)
         with contextlib.ExitStack() as stack:
@@ -138,9 +142,9 @@ class ServerRun:
             raise Refused(f"the ServerApp has ended without training. {USE_A_STRATEGY}")
 
     def _enable_messages(self, context: Context) -> None:
-        """Initialize Flower's runtime by running an empty ServerApp. Newer releases of Flower
-        cannot create a Message before their runtime knows the sender, and running a ServerApp with
-        a `server_fn` is the public way to set the sender.
+        """Let strategies create messages. Newer releases of Flower refuse that until their runtime
+        knows the sender. The public way to set the sender is to run a ServerApp with a `server_fn`,
+        so this runs an empty one.
         """
         server = Server(client_manager=SimpleClientManager())
         with without_flower_s_log(), _replaced(Server, "fit", lambda *_, **__: (History(), 0.0)):
@@ -186,7 +190,9 @@ class ServerRun:
         return replacement
 
     def _fit(self, server: Any, num_rounds: int, timeout: float | None) -> tuple[History, float]:
-        """Replace `Server.fit`: train with gossipd, and return the History and elapsed seconds."""
+        """Replace `Server.fit`, which runs Flower's older (*legacy*) kind of strategy. Train with
+        gossipd, and return the History and the elapsed seconds.
+        """
         if type(server).fit_round is not Server.fit_round:
             say(f"gossipd runs the rounds, and does not call {type(server).__name__}.fit_round")
         self._grid.provide_for(server.strategy)

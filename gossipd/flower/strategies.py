@@ -56,7 +56,7 @@ class MessageStrategy:
         self.flower_strategy = strategy
         self.rounds = int(arguments["num_rounds"])
         self.count_key: str = getattr(with_wrapped(strategy)[-1], "weighted_by_key", COUNT)
-        self._grid = grid
+        self._grid = grid  # it has the fake clients from which the strategy samples
         self._first = arguments["initial_arrays"]
         self._evaluate_fn: Callable[[int, Any], Any] | None = arguments.get("evaluate_fn")
         self._evaluate_config = copy.deepcopy(arguments.get("evaluate_config") or ConfigRecord())
@@ -69,8 +69,8 @@ class MessageStrategy:
 
     def train_request(self, app: App, arrays: Named, round: int) -> Request | None:
         configure = self.flower_strategy.configure_train
-        # A peer may repeat a round, or join in a later round. So replay the strategy's changes from
-        # the last round whose config is known.
+        # A peer may repeat a round, or join in a later round. So start from the config before this
+        # round, or from the last known one, and let the strategy configure each round up to this.
         for number in range(min(round, len(self._train_configs)), round + 1):
             config = copy.deepcopy(self._train_configs[number - 1])
             request = self._request(configure, arrays, config, number)
@@ -152,7 +152,9 @@ def legacy_parameters(arrays: Named) -> Any:
 
 @contextlib.contextmanager
 def without_flower_s_log() -> Iterator[None]:
-    """Hide Flower's log lines below WARNING, because they would count the fake nodes."""
+    """Hide Flower's log lines below WARNING. They would say how many clients were sampled, but
+    these clients are fakes (`gossipd.flower.server`).
+    """
     logger = logging.getLogger("flwr")
     level = logger.level
     logger.setLevel(logging.WARNING)
@@ -192,6 +194,7 @@ def left_out(strategy: Any) -> list[str]:
             method = "aggregate_fit"
             fed_avg = flwr.server.strategy.FedAvg
             fraction = getattr(layer, "fraction_fit", 1.0)
+        # If the class has not overridden FedAvg's aggregation, it averages, as gossipd does.
         is_average = getattr(type(layer), method) is getattr(fed_avg, method)
         if _is_one_of(layer, ROBUST_STRATEGIES):
             findings.append(
@@ -211,6 +214,7 @@ def left_out(strategy: Any) -> list[str]:
 
 
 def _is_one_of(strategy: Any, names: tuple[str, ...]) -> bool:
+    """Whether the strategy is of a Flower class whose name begins with one of `names`."""
     return any(
         kind.__module__.startswith("flwr.") and kind.__name__.startswith(names)
         for kind in type(strategy).__mro__

@@ -44,15 +44,15 @@ UNSEEN = ("group", "left out")  # the kinds of columns that a model does not rea
 SCALED = ("number", "date")  # the kinds that have `typical` and `spread`
 WRITTEN = ("text", "picture")  # the kinds whose inputs are made of the cell's text
 LIMIT = 10.0
-# With `log_around`, the transformation is about linear below this fraction of `log_around`. So a
-# value of 0 is not an outlier.
+# A skewed column has `log_around`, the median of its positive numbers. Its logarithm in `scaled` is
+# about linear below this fraction of the median, so that a value of 0 is not an outlier.
 KNEE = 0.25
 # A number that is more than this many spreads from the typical number causes a warning, because the
 # model has hardly seen such numbers.
 UNUSUAL = 5.0
 # A category with at least this many buckets expects unlisted values, so they cause no warning.
 MANY_BUCKETS = 64
-ORIGIN = datetime.date(2000, 1, 1)
+ORIGIN = datetime.date(2000, 1, 1)  # dates are counted in days from it
 YES = frozenset(
     {"yes", "true", "y", "t", "ja", "j", "wahr", "oui", "vrai", "si", "sí", "sim", "checked"}
 )
@@ -78,8 +78,8 @@ SERIAL_ORIGIN = 36526
 SAS_DATE = re.compile(r"(\d\d?)([a-z]{3})(\d{4})([: ]\d.*)?")  # 12nov2023
 MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 EXACT_DIGITS = 15  # the decimal digits that a float keeps exactly
-UNIT = BRACKETS  # in a column's name: "weight (kg)"
-SIGNS = "%€$£¥"
+UNIT = BRACKETS  # the brackets at the end of a column's name, as in "weight (kg)"
+SIGNS = "%€$£¥"  # these are ignored before and after a number
 LIMITS = "<>≤≥"  # the signs of a detection limit, as in "<0.1"
 
 Columns = Mapping[str, Mapping[str, Any]]
@@ -155,7 +155,7 @@ def plain(name: str) -> str:
 
 
 def one_line(name: str) -> str:
-    """A heading as people see and type it: without line breaks and invisible characters."""
+    """Return a heading as people see and type it: without line breaks and invisible characters."""
     text = " ".join(unicodedata.normalize("NFC", name).split())
     return "".join(filter(str.isprintable, text)).strip()
 
@@ -212,7 +212,7 @@ def _by_normalized_name(
 
 
 def read_columns(columns: Columns) -> list[str]:
-    """The names of the columns that the model reads, in the order of its inputs."""
+    """List the names of the columns that the model reads, in the order of its inputs."""
     return [
         name
         for name, column in sorted(columns.items())
@@ -221,7 +221,7 @@ def read_columns(columns: Columns) -> list[str]:
 
 
 def input_names(columns: Columns) -> Iterator[str]:
-    """A name for each input of the model: 'age', 'age missing', 'ward=north', 'ward #3'."""
+    """Name each input of the model: 'age', 'age missing', 'ward=north', 'ward #3' (a bucket)."""
     for name in read_columns(columns):
         column = columns[name]
         if column.get("kind") in ("category", *WRITTEN):
@@ -277,9 +277,9 @@ def features_in(columns: Columns, inputs: int) -> int:
 
 
 def continuous(columns: Columns) -> list[int]:
-    """The positions of the inputs that are numbers or dates with more than two values.
+    """List the positions of the inputs that are numbers or dates with more than two values.
 
-    A column's `levels` list its usual numbers, if there are only a few.
+    A column's `levels` list its usual numbers if there are only a few, and are empty otherwise.
     """
     positions = []
     position = 0
@@ -303,7 +303,7 @@ def scaled(value: float, column: Mapping[str, Any]) -> float:
 
 
 def yes_and_no(column: Mapping[str, Any]) -> tuple[float, float]:
-    """The inputs for yes and for no."""
+    """Return the input for yes and the input for no."""
     share = column.get("shares", {}).get("yes")
     return (1.0, -1.0) if share is None else (1.0 - share, 0.0 - share)
 
@@ -360,19 +360,19 @@ def doubts(columns: Columns, row: Mapping[str, Any], source: str = "the job") ->
             is_unlisted = (
                 not _is_missing_in_column(text, column) and _listed_index(text, column) is None
             )
-            # A float cannot tell the code 345.10 from 345.1.
+            # With `exact`, the codes 345.10 and 345.1 differ, but as floats they are equal.
             if column.get("exact") and isinstance(cell, float) and not is_missing(text):
                 yield f"{name} has codes whose zeros count; give them as texts, not as numbers"
             if is_unlisted and column.get("buckets", 0) < MANY_BUCKETS:
                 yield f"{name} is none of {source}'s values: {', '.join(values):.300}"
-        elif abs(cell_inputs[0]) > UNUSUAL:
+        elif abs(cell_inputs[0]) > UNUSUAL:  # a number's or a date's input is in spreads
             yield f"{name} is far from {usual(column, source)}"
         elif len(levels := column.get("levels", ())) == 2 and number(text) not in (*levels, None):
             yield f"{name} is neither {levels[0]:g} nor {levels[1]:g}, as in {source}"
 
 
 def usual(column: Mapping[str, Any], source: str = "the job") -> str:
-    """What the numbers or dates of a column were like in training."""
+    """Describe for a warning what the numbers or dates of a column were like in training."""
     if column.get("kind") == "date":
         return "the dates of training"
     return f"{source}'s {usual_numbers(column)}"
@@ -425,7 +425,7 @@ def _has_value(text: str) -> bool:
 
 
 def _is_missing_in_column(text: str, column: Mapping[str, Any]) -> bool:
-    """Like `is_missing`, but with `missing_words`, words such as "unknown" count too."""
+    """Like `is_missing`. If the column sets `missing_words`, words such as "unknown" count too."""
     if column.get("missing_words") and is_missing_word(text, column.get("kind", "number")):
         return True
     return is_missing(text)
@@ -458,7 +458,7 @@ def _cell_inputs(
     elif has_value and kind == "text":
         for place in buckets_of(text, column["buckets"]):
             inputs[place] = 1.0
-    elif has_value and kind != "picture":
+    elif has_value and kind != "picture":  # without `features`, a picture's inputs stay 0
         inputs[0] = _one_input(name, column, text)
     if column.get("flag"):
         inputs[-1] = float(not has_value)

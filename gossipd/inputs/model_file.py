@@ -1,8 +1,8 @@
 """Predicts with a model from `gossipctl model export`: the `Model` that `gossipd.load` returns.
 
 The file is plain safetensors, with the weights under the names of the module's state_dict. Its
-metadata entry `gossipd.inputs` holds the model's facts as JSON. The answer for a record is a set of
-named numbers.
+metadata entry `gossipd.inputs` holds the model's facts as JSON. `predict` takes three steps:
+`inputs` converts a record, the `network` computes outputs, and `answers` makes them named numbers.
 
 No module that a file names is imported, except for the networks of gossipd and torchvision. Code
 inside a file is never run.
@@ -35,10 +35,11 @@ from gossipd.tasks.scoring import Scoring
 
 # The most tensor names that an error message lists.
 MAX_NAMED = 20
-# A file may describe a network with twice its own weights plus this many. Such a network is built,
-# so that the error can name the wrong layers. A larger network is refused at once.
+# A damaged file may describe a larger network than it has weights for. Up to twice its weights plus
+# this many, the network is still built, so that the error can name the wrong layers.
 SPARE_WEIGHTS = 10_000_000
 BY_SCRIPT = "a training script made this model"
+# The end of a warning about an unusual cell. An owner's matching in gossipd.toml is not applied.
 UNSURE = "the answer may be wrong (give the job's words and units: gossipd.toml is not read here)"
 
 
@@ -152,6 +153,7 @@ class Model:
         shape = tuple(self.facts["shape"])
         if columns := self.facts.get("columns"):
             return self._table_inputs(columns, given)
+        # A table's model without `columns` takes a row's numbers as they are.
         if (rows := self._named_rows(given)) is not None:
             names = self.facts.get("inputs", ())
             return torch.tensor([rules.row_numbers(names, row) for row in rows]).reshape(
@@ -199,7 +201,9 @@ class Model:
         return torch.cat(readable_inputs) if readable_inputs else torch.empty(0), damaged
 
     def _rows(self, columns: rules.Columns, records: Any) -> list[Mapping[str, Any]]:
-        """Return the records as rows, with each label replaced by its value. Raises ValueError."""
+        """Return the records as rows. A codebook's label, such as "female", is replaced by its
+        value, such as 1. Raises ValueError.
+        """
         if (rows := rows_of(records, rules.read_columns(columns))) is None:
             raise ValueError(
                 "the model needs a row: a dictionary of column names and values, or pandas' rows"
@@ -221,7 +225,7 @@ class Model:
         rows = self._rows(columns, records)
         input_columns, features = self._encoded_texts(columns, rows)
         x = torch.empty(len(rows), rules.width(input_columns))
-        doubts = dict[str, None]()
+        doubts = dict[str, None]()  # the warnings, as an ordered set
         for place, row in enumerate(rows):
             try:
                 x[place] = torch.tensor(rules.row_inputs(input_columns, row, features))
@@ -236,8 +240,8 @@ class Model:
         return x
 
     def _named_rows(self, records: Any) -> list[Mapping[str, Any]] | None:
-        """Return the records as rows with named cells, for a model without column settings. Returns
-        None if the records are an array. A Series without the inputs' names counts as an array.
+        """Return the records as rows with named cells, for a model without `columns`. Returns None
+        if the records are an array. A pandas Series without the inputs' names counts as an array.
         """
         if not isinstance(records, Mapping) and not self.facts.get("inputs"):
             return None
@@ -310,11 +314,15 @@ class Model:
         return of_torchvision(models, name)
 
     def _built_in_inputs(self) -> tuple[tuple[int, ...], rules.Columns | None]:
-        """The shape and the columns for which a built-in network is made."""
+        """Return the input's shape and the columns for a built-in network. A model with a base
+        overrides this, because its head gets the base's features.
+        """
         return tuple(self.facts["shape"]), self.facts.get("columns")
 
     def _state(self, module: nn.Module) -> dict[str, Tensor]:
-        """Return the state_dict to load into the module. A subclass may raise ValueError."""
+        """Return the state_dict to load into the module. A model with a base overrides this to
+        apply its adapters, and may raise ValueError.
+        """
         return self.tensors
 
     def _fill(self, module: nn.Module, state: dict[str, Tensor]) -> None:
@@ -357,6 +365,8 @@ class Model:
             task = task_named(self.facts["target"])
             columns = self.facts.get("columns") or {}
             task = task.with_baseline(self.facts.get("baseline"))
+            # The outcomes' columns give the answers their units and names. A model without
+            # `columns` may have the names in the fact `predicts`.
             predicted = {name: c for name, c in sorted(columns.items()) if c.get("predict")}
             values = task.answers(values, [*predicted.values()])
             names = task.answer_names(names, [*predicted] or self.facts.get("predicts") or ())
@@ -410,7 +420,7 @@ class Model:
             raise ValueError("only one of two classes can be the event; the model has no classes")
         # Get the names of the answers by converting dummy outputs.
         names = [*self.answers(torch.zeros(1, width))[0]]
-        event = class_named(self.facts.get("columns") or {}, event)
+        event = class_named(self.facts.get("columns") or {}, event)  # it may be a codebook's label
         scoring = Scoring.of(task, classes=names, event=event or self.facts.get("event", ""))
         if threshold is None:
             return scoring

@@ -30,10 +30,10 @@ Shape = tuple[int, ...]
 # Training needs more.
 WEIGHT_BYTES = 8
 # The builders' default options, which `count_weights` needs too.
-HIDDEN = 128
-CHANNELS = (32, 64)
-TABLE_HIDDEN = 64
-BLOCKS = (16, 32, 64, 64)
+HIDDEN = 128  # `hidden` of mlp and cnn
+CHANNELS = (32, 64)  # `channels` of cnn
+TABLE_HIDDEN = 64  # `hidden` of table
+BLOCKS = (16, 32, 64, 64)  # `channels` of convnet
 # The number of groups in the GroupNorm layers of `convnet`.
 GROUPS = 4
 
@@ -68,9 +68,9 @@ def table(
     """Build the network for tables: a linear model, plus a hidden layer of `hidden` units in
     parallel (0 for no hidden layer).
 
-    If `bends` is true, the continuous inputs also get piecewise linear features
-    (`gossipd.inputs.table_network`). `numbers` has the positions of the continuous inputs; None
-    means all inputs.
+    If `bends` is true, each continuous input also gets *bends*, which are piecewise linear
+    functions of it (`gossipd.inputs.table_network`). `numbers` has the positions of the continuous
+    inputs; None means all inputs.
 
     The linear weights start at 0 and the hidden units' output weights are small, so the first
     predictions are nearly constant.
@@ -88,8 +88,8 @@ def table(
         raise ValueError(f"the columns give more inputs than the {inputs} of the data")
     bent_inputs = len(numbers) if bends else 0
     check_weights(_table_weights(inputs, bent_inputs, hidden, classes))
-    # `Bends` and `Beside` each append to their input. So the output layer sees [inputs, piecewise
-    # linear features, hidden units], and `first.features` counts all but the hidden units.
+    # `Bends` appends the bends to its input, and `Beside` appends the hidden units. So the output
+    # layer sees [inputs, bends, hidden units], and `first.features` counts the inputs and bends.
     first = Bends(inputs, numbers if bends else ())
     layers: OrderedDict[str, nn.Module] = OrderedDict(bends=first)
     if hidden:
@@ -103,6 +103,7 @@ def table(
 
 
 def _table_weights(inputs: int, bent_inputs: int, hidden: int, classes: int) -> int:
+    # `bends_of` says how many bends of each kind an input gets, if that many inputs get bends.
     features = inputs + bent_inputs * sum(bends_of(bent_inputs))
     # The hidden layer, and the output layer. Each "+ 1" is a bias.
     return (features + 1) * hidden + (features + hidden + 1) * classes
@@ -176,8 +177,8 @@ def convnet(input_shape: Shape, classes: int, *, channels: Any = BLOCKS) -> nn.M
 
 def count_weights(name: str, input_shape: Shape, classes: int, options: Mapping[str, Any]) -> int:
     """Count the weights of a built-in network, without making it. Returns 0 for other networks, and
-    for options that the network refuses. The count for `table` leaves out the piecewise linear
-    features, whose number is limited.
+    for options that the network refuses. The count for `table` leaves out the bends, whose number
+    is limited.
     """
     widths = [math.prod(input_shape)]  # the input width of each linear layer
     convolution_weights = 0
@@ -222,8 +223,10 @@ def check_weights(count: int) -> None:
 @contextmanager
 def _counting_weights() -> Iterator[None]:
     """Within this block, raise ValueError as soon as the modules that this thread creates have too
-    many weights. A module registers a weight before it initializes the values, and memory that was
-    never written costs nothing. So the check comes in time.
+    many weights. This is for torchvision's networks, which `count_weights` does not know.
+
+    The check comes before the memory is used: a module registers a weight before it initializes the
+    values, and memory that was never written costs nothing.
     """
     thread = threading.get_ident()
     count = 0
@@ -242,8 +245,8 @@ class Centred(nn.Module):
     """Centres an image whose pixels are from 0 to 1. Otherwise a bright background outweighs all
     else, and nothing is learnt.
 
-    The differences from the image's mean are enlarged. The mean itself is mapped to the range from
-    −1 to 1."""
+    The differences from the image's mean are enlarged sixfold. The mean itself is mapped to the
+    range from −1 to 1."""
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         mean = x.mean((-3, -2, -1), keepdim=True)

@@ -1,4 +1,4 @@
-"""Converts a picture file to the inputs of a model.
+"""Converts a picture file to a network's inputs (`pixels`), or to an image for a base (`seen`).
 
 These versions of the preparation change the conversion:
 - version 1 (AS_STORED) takes the pixels as they are stored. Pillow makes every value above 255
@@ -39,11 +39,11 @@ if TYPE_CHECKING:
     from PIL.Image import Image
 
 Pixels = numpy.ndarray[tuple[int, ...], numpy.dtype[numpy.uint8]]
-MODES = {"rgb": "RGB", "grey": "L"}
+MODES = {"rgb": "RGB", "grey": "L"}  # Pillow's mode for each value of a job's `colours`
 ORIENTATION = 0x0112  # the EXIF tag
 # A picture with more pixels than this is converted in strips, to save memory.
 LARGE_PIXELS = 1 << 24
-MIN_SIDE = 256  # a JPEG is never decoded smaller than this; part of version 5
+MIN_SIDE = 256  # a JPEG is never reduced below this; version 5 depends on it, so it must not change
 # What Pillow and its plugins raise for damaged files.
 DAMAGE = (OSError, ValueError, SyntaxError, EOFError, RuntimeError, TypeError, IndexError, KeyError)
 
@@ -80,7 +80,7 @@ def each_seen(
     def read(file: Any, is_alone: bool = False) -> Image | PictureDamaged | None:
         """Return None if the file has to be read again alone, outside the pool of threads."""
         if not is_alone and not isinstance(file, (str, Path)):
-            return None  # the same opened image may be given twice
+            return None  # an opened image may be given twice, and two threads must not share it
         try:
             with opened(file, white=white, window=window, side=side) as image:
                 is_small = image.width * image.height <= LARGE_PIXELS
@@ -93,7 +93,7 @@ def each_seen(
     with ThreadPoolExecutor(threads) as pool:
         for start in range(0, len(files), threads):
             batch = files[start : start + threads]
-            # A single file needs no other thread.
+            # A single file needs no other thread: None has it read alone, below.
             ready = [*pool.map(read, batch)] if len(batch) > 1 else [None]
             for file in batch:
                 picture = ready.pop(0) or read(file, is_alone=True)
@@ -132,6 +132,7 @@ def pixels(
     side = least_side(preparation, size)
     with opened(file, white=white, window=window, preparation=preparation, side=side) as image:
         upright = _upright(image) if preparation >= AS_SEEN else image
+        # `Colours.of` finds the picture's colour profile and ground. `Colours(white)` has neither.
         conversion = Colours.of(image, white) if preparation >= BY_RECORD else Colours(white)
 
         def converted(part: Image) -> Image:
@@ -139,7 +140,7 @@ def pixels(
             if preparation >= BY_RECORD or (preparation >= AS_SEEN and has_more_than_8_bits):
                 part = conversion.shown(part)
             if colours == "grey" and part.mode not in ("L", "1"):
-                part = part.convert("RGB")  # also for palettes
+                part = part.convert("RGB")  # every other mode, also a palette, goes to grey via RGB
             return part.convert(MODES[colours])
 
         small = _resized(upright, size, converted, changes_only_mode=conversion.are_as_stored)
@@ -151,6 +152,7 @@ def depends_on_preparation(file: Path) -> bool:
     """Whether versions 1 and 2 of the preparation give other pixels for a picture."""
     try:
         with opened(file, preparation=AS_SEEN) as image:
+            # WHITE has the modes of more than 8 bits, and the orientation 1 is upright.
             return image.mode in WHITE or image.getexif().get(ORIENTATION, 1) > 1
     except PictureDamaged:
         return False  # `pixels` reports it
@@ -192,9 +194,10 @@ def opened(
         with source as image:
             formats.check_size(*image.size)
             if preparation >= BY_RECORD:
-                formats.check_whole(image, white)
+                formats.check_whole(image, white)  # refuses a file that Pillow reads only in part
             if side and image is not file and image.format in ("JPEG", "MPO"):
-                # `draft` makes the decoder skip detail. A caller's own image is left as it is.
+                # `draft` makes the decoder skip detail. A caller's own image is left as it is. MPO
+                # is a JPEG file with further pictures, as cameras write it.
                 image.draft(None, (side, side))
             yield image
     except Image.DecompressionBombError as error:
@@ -246,7 +249,8 @@ def _resized(
     """Apply the function `converted` to the picture, and resize it to a square of `size` pixels.
 
     A large picture is converted in strips, one channel at a time. That needs one extra byte for
-    each pixel instead of up to twelve, and gives the same result.
+    each pixel instead of up to twelve, and gives the same result. `changes_only_mode` says that
+    `converted` applies no colour profile, ground or inversion.
     """
     from PIL import Image
 
@@ -254,6 +258,7 @@ def _resized(
     if image.width * image.height <= LARGE_PIXELS:
         return converted(image).resize(*square)
     mode = converted(image.crop((0, 0, 1, 1))).mode
+    # If the conversion changes nothing, or only turns grey into RGB, it can follow the resizing.
     if changes_only_mode and image.mode in (mode, "L"):
         return image.resize(*square).convert(mode)
     is_grey = mode == "L" or image.mode in GREY

@@ -31,8 +31,8 @@ from typing import Any, Protocol, TypeVar
 
 SECRET_BYTES = 32
 CONNECT_S = 5.0  # loopback takes a millisecond, unless a firewall holds the connection
-MAX_STRANGERS = 64  # the foreign connections that are closed before giving up
-INTERRUPT_CHECK_S = 0.2
+MAX_STRANGERS = 64  # `_pair_through` gives up after this many connections from other programs
+INTERRUPT_CHECK_S = 0.2  # on Windows, the longest delay before Ctrl-C interrupts a wait
 PASSED_FILES = "GOSSIPD_PASSED_FILES"  # an environment variable; see `passing_files`
 
 
@@ -80,7 +80,7 @@ def _pair_through(listener: socket.socket) -> tuple[socket.socket, socket.socket
             with receiver.makefile("rb") as stream:
                 if stream.read(SECRET_BYTES) != secret:
                     raise ConnectionError("another program has answered on a private channel")
-        on_error.pop_all()
+        on_error.pop_all()  # all went well, so keep both sockets open
     first.settimeout(None)
     second.settimeout(None)
     return first, second
@@ -98,7 +98,9 @@ def options_to_pass(end: socket.socket) -> dict[str, Any]:
 
 
 def input_to_pass(end: socket.socket, child: int) -> bytes:
-    """Describe a socket so that only the process `child` can use it. Raises OSError."""
+    """Return the bytes from which the process with the id `child` rebuilds the socket on Windows.
+    No other process can use them. Raises OSError.
+    """
     if sys.platform == "win32":
         return end.share(child)
     else:
@@ -121,7 +123,9 @@ def passed_end(number: int) -> socket.socket:
 def passing_files(
     descriptors: Sequence[int], environment: Mapping[str, str]
 ) -> Iterator[dict[str, Any]]:
-    """Yield the options of Popen, with `env`, for a child that calls `open_passed_files`."""
+    """Yield the options of Popen, including `env`, with which a new child inherits these open
+    files. Start the child within the block. It must call `open_passed_files`.
+    """
     if sys.platform == "win32":
         import msvcrt
 
@@ -140,8 +144,8 @@ def passing_files(
 
 
 def open_passed_files() -> None:
-    """Give passed files the descriptors that they have in the parent. Call it before this process
-    opens any other file."""
+    """Give the files from `passing_files` the descriptors that they have in the parent. Call this
+    before opening any other file, which could take one of these numbers."""
     if sys.platform == "win32":
         for entry in os.environ.pop(PASSED_FILES, "").split():
             number, handle = map(int, entry.split(":"))
@@ -194,7 +198,7 @@ def give_handles(descriptors: Sequence[int], receiver: int) -> list[int]:
 
 def take_handles(handles: Sequence[int]) -> list[int]:
     """Turn the result of `give_handles` into descriptors, which the caller closes. Raises OSError,
-    or TypeError for what is no list of numbers."""
+    or TypeError if `handles` is not a list of numbers."""
     if sys.platform == "win32":
         import msvcrt
 

@@ -29,7 +29,7 @@ from gossipd.system.private import open_private
 # How much of an atomic write is flushed to the disk, and so survives a power cut:
 # - "nothing": the file may be damaged afterwards;
 # - "contents": the path has either the old or the new file;
-# - "name": the path has the new file.
+# - "name": the folder's entry is flushed too, so the path has the new file.
 Sync = Literal["nothing", "contents", "name"]
 
 # Windows' errors for a file in use: access denied, sharing violation, lock violation, and a folder
@@ -66,6 +66,7 @@ def whole_file(
     different `unfinished`.
     """
     opener = open_private if private else None
+    # This function does the flushing itself, so that the file need not be opened again.
     with whole_path(path, sync="nothing", unfinished=unfinished) as temporary:  # noqa: SIM117
         with open(temporary, "x+b", opener=opener) as file:
             yield file
@@ -84,10 +85,11 @@ def whole_path(
     if unfinished is None:
         stem = os.fsencode(path.name)[:MAX_STEM_BYTES].decode(errors="ignore")
         unfinished = path.with_name(f".{stem}.new")
-    remove(unfinished)
+    remove(unfinished)  # a crash may have left it
     try:
         yield unfinished
         if sync != "nothing":
+            # Windows flushes only a file that is open for writing.
             _sync_path(unfinished, os.O_RDWR if sys.platform == "win32" else os.O_RDONLY)
         replace(unfinished, path)
     except BaseException:
@@ -104,7 +106,7 @@ def sync_file(descriptor: int) -> None:
         import fcntl
 
         # Apple's fsync leaves the data in the drive's cache. F_FULLFSYNC does not, but some file
-        # systems lack it.
+        # systems lack it. Then fall back to fsync, unless the disk has failed or is full.
         try:
             fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
             return
@@ -164,7 +166,7 @@ def remove_tree(folder: Path, *, ignore_errors: bool = False) -> None:
     except OSError:
         if not ignore_errors:
             raise
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(folder, ignore_errors=True)  # delete as much as possible
 
 
 def link_or_copy(source: Path, target: Path) -> None:
@@ -260,7 +262,8 @@ def system_error(number: int) -> OSError:
 def read_only_uri(database: Path) -> str:
     """Return the URI with which SQLite opens a database only to read it."""
     location = database.absolute().as_uri().removeprefix("file://")
-    if not location.startswith("/"):  # SQLite takes a Windows server only as a part of the path
+    # SQLite refuses a host in a URI. So a Windows network path becomes file:////server/share.
+    if not location.startswith("/"):
         location = f"//{location}"
     return f"file://{location}?mode=ro"
 

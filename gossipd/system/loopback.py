@@ -41,12 +41,14 @@ HOST = "127.0.0.1"
 PART_BYTES = 32  # the length of SHA-256
 MAX_UNPROVEN = 256  # `select` takes 512 sockets on Windows
 MAX_FILE_BYTES = 1024  # far more than an address has
-# A flood of connections can push out a client before it has answered, so it tries again.
+# A client tries this often, because a flood of connections can push it out before its proof.
 ATTEMPTS = 3
 PAUSE_S = 0.1  # the pause before a retry after a temporary error, as in Trio's servers
 
 
 class _Address(NamedTuple):
+    """The contents of a listener's file."""
+
     port: int
     pid: int
     secret: bytes
@@ -128,17 +130,16 @@ class Listener:
     def __init__(self, path: Path, *, backlog: int) -> None:
         self._path = path
         self._backlog = backlog
-        # Oldest first, each with its handshake so far. A complete one has three parts: the
-        # listener's nonce, the client's nonce, and the client's proof.
+        # The unproven clients, oldest first, each with the bytes of its handshake so far. A whole
+        # handshake has three parts: the listener's nonce, the client's nonce, the client's proof.
         self._unproven: dict[socket.socket, bytes] = {}
         self._proven: deque[socket.socket] = deque()
         with ExitStack() as stack:
             self._socket = stack.enter_context(bound_socket(HOST, 0))
             self._socket.listen(socket.SOMAXCONN)
             self._socket.setblocking(False)
-            # The thread sends one byte on this socket pair for each proven client, so that the
-            # listener's owner can wait for clients with `select`. The thread ends when `_owner_end`
-            # closes.
+            # The thread sends one byte to `_owner_end` for each proven client, so that the code
+            # that uses this listener can wait with `select`. Closing that end stops the thread.
             self._owner_end, self._thread_end = map(stack.enter_context, socket.socketpair())
             self._owner_end.setblocking(False)
             port = self._socket.getsockname()[1]
@@ -147,7 +148,7 @@ class Listener:
             files.write_whole(path, json.dumps(fields).encode(), private=True, sync="contents")
             self._thread = threading.Thread(target=self._admit_clients, daemon=True)
             self._thread.start()
-            stack.pop_all()
+            stack.pop_all()  # all went well, so keep the sockets open
 
     def fileno(self) -> int:
         """Return the number of a socket that is readable while a proven client waits."""
@@ -185,7 +186,7 @@ class Listener:
             client, _ = self._socket.accept()
         except (BlockingIOError, ConnectionError):
             return
-        except OSError:
+        except OSError:  # such as too many open files; pause, so that the loop does not spin
             time.sleep(PAUSE_S)
             return
         if len(self._unproven) >= MAX_UNPROVEN:

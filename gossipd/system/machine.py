@@ -18,7 +18,8 @@ from typing import Any
 
 OWN_PROCESS = Path("/proc/self")
 MEMINFO = Path("/proc/meminfo")
-# Where version 2 and version 1 of Linux's control groups keep the limit of a container or service.
+# The root folder of the control groups, and the file with a group's memory limit: for version 2,
+# and for version 1.
 CGROUPS = (("/sys/fs/cgroup", "memory.max"), ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"))
 # Above this limit, the processes of a control group are not killed, but slowed almost to a halt.
 THROTTLING_CGROUPS = (("/sys/fs/cgroup", "memory.high"),)
@@ -27,7 +28,8 @@ THROTTLING_CGROUPS = (("/sys/fs/cgroup", "memory.high"),)
 HELD_MEMORY = (("anon", "shmem"), ("total_rss", "total_shmem"))
 NVIDIA = Path("/proc/driver/nvidia/gpus")  # has an entry for each GPU that Linux's driver knows
 MAX_POOL_WORKERS = 61 if sys.platform == "win32" else sys.maxsize  # of a ProcessPoolExecutor
-MEMORY_CHECK_S = 0.02  # the interval of `_watch_memory`; a process fills at most some 100 MB in it
+# The interval of `_watch_memory`. In this time, a process can exceed its limit by some 100 MB.
+MEMORY_CHECK_S = 0.02
 
 
 def usable_cores() -> int:
@@ -102,7 +104,7 @@ def allow_open_files(count: int) -> None:
             try:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 return
-            except (OSError, ValueError):  # macOS has a further limit, and begins with only 256
+            except (OSError, ValueError):  # macOS may allow less than `hard`, so try half
                 wanted //= 2
 
 
@@ -118,8 +120,9 @@ def limit_own_memory(further_bytes: int, *, exit_code: int) -> None:
         import win32api
         import win32job
 
-        jobs: Any = win32job  # its stubs lack the results
-        job = jobs.CreateJobObject(None, "")  # the job object lasts as long as its process
+        # Windows sets limits through a *job object*, which lasts as long as the process in it.
+        jobs: Any = win32job  # Any, because the module's type stubs lack the return types
+        job = jobs.CreateJobObject(None, "")
         limits = jobs.QueryInformationJobObject(job, jobs.JobObjectExtendedLimitInformation)
         limits["BasicLimitInformation"]["LimitFlags"] = (
             jobs.JOB_OBJECT_LIMIT_PROCESS_MEMORY | jobs.JOB_OBJECT_LIMIT_DIE_ON_UNHANDLED_EXCEPTION
@@ -141,7 +144,7 @@ def limit_own_memory(further_bytes: int, *, exit_code: int) -> None:
 
 
 def has_nvidia_driver() -> bool:
-    """Check for NVIDIA's driver, without PyTorch. On Linux it must also know a GPU."""
+    """Check for NVIDIA's driver, without PyTorch. On Linux, it must also have found a GPU."""
     if sys.platform == "win32":
         return Path(os.environ.get("SYSTEMROOT", "C:/Windows"), "System32", "nvcuda.dll").exists()
     else:
@@ -209,8 +212,8 @@ def _cpu_control_groups() -> Iterator[Path]:
             group_by_file_system["cgroup2"] = Path(name)
         elif "cpu" in controllers.split(","):
             group_by_file_system["cgroup"] = Path(name)
-    # A line's fourth and fifth fields are the mounted group and the mount point. The type of the
-    # file system follows " - ".
+    # Find the groups' folders. In a line of mountinfo, the fourth and fifth fields are the mounted
+    # group (`root`) and the mount point (`folder`). The type of the file system follows " - ".
     for line in os.fsdecode((OWN_PROCESS / "mountinfo").read_bytes()).splitlines():
         mount, _, file_system = line.partition(" - ")
         # In a container, the mount's root may be the container's own group.

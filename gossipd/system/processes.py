@@ -7,7 +7,7 @@ Windows differs in ways that callers must know:
   `wait_for_parent` instead;
 - the python.exe of a virtual environment only launches the real interpreter. `start` runs the real
   interpreter directly, so `Popen.pid` is the child's `os.getpid()`, as on the other systems;
-- processes that must end together are in a job object, in place of a process group.
+- processes that must end together are in a *job object*, Windows' counterpart of a process group.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ from pathlib import Path
 from typing import Any, BinaryIO, NoReturn
 
 CAN_FORK = sys.platform == "linux"  # on macOS, the libraries of PyTorch do not survive a fork
-PARENT_CHECK_S = 0.2  # the polling interval; less than a notebook's kernel needs to restart
+# How often `wait_for_parent` polls. A child then ends before a notebook's kernel has restarted.
+PARENT_CHECK_S = 0.2
 # Windows has only two priorities below normal. From this nice value on, the lower (idle) is used.
 MIN_IDLE_NICE = 15
 CREATE_SUSPENDED = 0x4  # winbase.h; `subprocess` lacks it
@@ -62,8 +63,8 @@ def start(
     """Start a child, with the `options` of Popen. It opens no console window. Raises OSError."""
     command, options = popen_arguments(command, kind, **options)
     if sys.platform == "win32" and kind is Kind.DETACHED:
-        # An SSH server or an editor ends all processes of its job object. So try to leave that
-        # object, which may be forbidden.
+        # When an SSH session or an editor closes, it kills all processes of its job object. So try
+        # to start the child outside that object. If that is forbidden, start it as usual.
         flags = options["creationflags"] | subprocess.CREATE_BREAKAWAY_FROM_JOB
         with contextlib.suppress(PermissionError):
             return subprocess.Popen(command, **{**options, "creationflags": flags})
@@ -79,19 +80,21 @@ def popen_arguments(
     command = list(command)
     if sys.platform == "win32":
         variables = dict(os.environ if options.get("env") is None else options["env"])
-        # __PYVENV_LAUNCHER__ tells the real interpreter which virtual environment to use.
+        # Replace a virtual environment's python.exe by the real interpreter, as `multiprocessing`
+        # does (bpo-35797). __PYVENV_LAUNCHER__ tells that interpreter which environment to use.
         real_python = getattr(sys, "_base_executable", sys.executable)
-        if command[0] == sys.executable != real_python:  # as `multiprocessing` does (bpo-35797)
+        if command[0] == sys.executable != real_python:
             variables["__PYVENV_LAUNCHER__"] = sys.executable
             command[0] = real_python
-        else:  # Windows would prefer the real Python's folder to PATH
+        else:  # look in PATH here, because Windows would first search the real Python's folder
             command[0] = shutil.which(command[0]) or command[0]
         is_redirected = None not in (options.get("stdout"), options.get("stderr"))
-        # Python would write to files and pipes in the locale's code page. A console ignores this.
+        # Without this variable, the child writes to files and pipes in the locale's code page.
         variables.setdefault("PYTHONIOENCODING", "utf-8:backslashreplace")
         shares_output = options.get("stdout") is None and not options.get("capture_output")
         if shares_output and sys.__stdout__ is not None:
-            # Otherwise a child with a hidden console would write to that console.
+            # Pass the output explicitly, or a child with a hidden console would write there. See
+            # `_creation_flags`.
             options["stdout"] = 1  # the file descriptor of this process's standard output
         options["env"] = variables
         options["creationflags"] = _creation_flags(kind, is_redirected=is_redirected)
@@ -185,7 +188,7 @@ def wait_for_parent(parent: int) -> None:
     if sys.platform == "win32":
         import _winapi
 
-        # This error means that another user's process has the id by now.
+        # PermissionError means that the parent has ended, and another user's process has its id.
         with contextlib.suppress(PermissionError):
             _has_ended(parent, _winapi.INFINITE)
     else:
@@ -363,7 +366,7 @@ def lower_priority(pid: int, nice: int) -> None:
 
 
 def lower_own_priority(steps: int) -> None:
-    """Lower the priority of this process and its later children, as nice(2). Raises OSError."""
+    """Add `steps` to the nice value of this process and its later children. Raises OSError."""
     if sys.platform != "win32":
         os.nice(steps)
     elif steps > 0:
@@ -407,7 +410,7 @@ if sys.platform == "win32":
 
         CREATE_NO_WINDOW gives the child a hidden console, which its own children share. Without any
         console, each of them would open a window. But such a child cannot write to this process's
-        console, so the flag is left out if it needs to.
+        console. So the flag is left out if the child's output should appear there.
         """
         import ctypes
 
@@ -470,6 +473,7 @@ if sys.platform == "win32":
 else:
 
     def _signal_group(leader: int, number: int) -> None:
+        """Send the signal `number` to the process group whose first process is `leader`."""
         # macOS refuses a signal to a group in which only zombies are left.
         with contextlib.suppress(ProcessLookupError, PermissionError):
             os.killpg(leader, number)

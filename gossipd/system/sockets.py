@@ -27,7 +27,7 @@ RESTART_FILE = Path("/proc/sys", *RESTART_SETTING.split("."))
 # The congestion controls that Linux uses by default.
 LINUX_DEFAULTS = (b"cubic", b"reno")
 CTRL_C_S = 0.25  # The longest delay before Ctrl-C interrupts a wait. A person hardly notices it.
-NAME_BYTES = 16  # TCP_CA_NAME_MAX
+NAME_BYTES = 16  # the longest name of a congestion control (TCP_CA_NAME_MAX)
 # Byte offsets in Linux's struct tcp_info.
 PROBES_AT = 3  # tcpi_probes, one byte
 LAST_SENT_AT = 44  # tcpi_last_data_sent, ms ago
@@ -93,6 +93,7 @@ def _check_overlapping_addresses(bound: socket.socket) -> None:
     """
     host, port = bound.getsockname()[:2]
     wildcard = "::" if bound.family == socket.AF_INET6 else "0.0.0.0"
+    # The wildcard overlaps with each of this machine's addresses.
     for other_host in _own_hosts(bound.family) if host == wildcard else [wildcard]:
         with socket.socket(bound.family) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -100,7 +101,8 @@ def _check_overlapping_addresses(bound: socket.socket) -> None:
                 probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             try:
                 probe.bind((other_host, port))
-            except OSError as error:  # any other error means that the address cannot be used
+            except OSError as error:
+                # Other errors are harmless: they mean that no socket can bind that address.
                 if error.errno == errno.EADDRINUSE:
                     raise
 
@@ -128,7 +130,9 @@ def share_port(connection: Socket) -> None:
 
 
 def keep_alive(connection: Socket, *, quiet_s: int, interval_s: int, probes: int) -> None:
-    """Make the kernel probe a quiet connection, and close it if the other side is gone."""
+    """Make the kernel probe a connection that has been quiet for `quiet_s`, every `interval_s`. It
+    closes the connection after `probes` probes without an answer.
+    """
     with suppress(OSError):
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     quiet = "TCP_KEEPALIVE" if sys.platform == "darwin" else "TCP_KEEPIDLE"
@@ -149,7 +153,7 @@ def limit_segments(unconnected: Socket, size_bytes: int) -> None:
 
 def tcp_state(connection: Socket) -> TcpState | None:
     """Ask the kernel about a connection. None if it is closed, not TCP, or not on Linux."""
-    info = _linux_option(connection, "TCP_INFO", MIN_RTT_AT + 4)
+    info = _linux_option(connection, "TCP_INFO", MIN_RTT_AT + 4)  # up to the last field needed
     if not info:
         return None
 
@@ -188,6 +192,7 @@ def ask_for_bbr(connection: Socket) -> None:
 
 
 def _linux_option(connection: Socket, name: str, size_bytes: int) -> bytes:
+    """Read the TCP option `name`. The result is empty after an error, and on other systems."""
     if sys.platform == "linux" and hasattr(socket, name):
         with suppress(OSError):
             return connection.getsockopt(socket.IPPROTO_TCP, getattr(socket, name), size_bytes)

@@ -1,4 +1,4 @@
-"""Read a DICOM file of one frame with pydicom, as a viewer shows it (DICOM PS3.3, C.11).
+"""Reads a DICOM file of one frame with pydicom, as a viewer shows it (DICOM PS3.3, C.11).
 
 A grey pixel passes through two stages, each with a lookup table (LUT) or a formula:
 
@@ -55,7 +55,7 @@ LARGE_BYTES = 1 << 18  # larger header values are read only when they are needed
 # Values of the header's PhotometricInterpretation. In MONOCHROME1, the lowest value is white.
 GREY = ("MONOCHROME1", "MONOCHROME2")
 PALETTE = "PALETTE COLOR"
-COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)
+COLOUR = ("RGB", "YBR_FULL", "YBR_FULL_422", "YBR_ICT", "YBR_RCT", PALETTE)  # YBR is YCbCr
 AIR_HU = -1000.0
 BONE_HU = 1000.0
 # (centre, width) of the window from air to bone.
@@ -106,7 +106,7 @@ def ct_window(file: Path) -> tuple[float, float] | None:
 
 
 def _is_ct(data: Any) -> bool:
-    """Whether the values are Hounsfield units."""
+    """Whether the file is a CT whose values can be converted to Hounsfield units."""
     modality_settings = _header_part(data, "PixelValueTransformationSequence")
     return data.get("Modality") == "CT" and "RescaleIntercept" in modality_settings
 
@@ -129,6 +129,7 @@ def picture(file: Path, white: float, window: Sequence[float] = ()) -> Image:
         frame_index = 0 if data.file_meta.TransferSyntaxUID.is_compressed else None
         stored = pixel_array(data, index=frame_index, decoding_plugin=plugin)  # YBR becomes RGB
         kind = data.PhotometricInterpretation
+        # One frame is [rows, columns], or [rows, columns, 3] in colour. Further frames add an axis.
         if stored.ndim != (2 if kind in (*GREY, PALETTE) else 3):
             raise PictureDamaged("it has more pixels than its DICOM header says")
 
@@ -170,12 +171,15 @@ def _is_of_another_reader(record: logging.LogRecord) -> bool:
 
 
 def _read(file: Path, *, with_pixels: bool) -> Any:
-    """Parse a file, also one without the standard preamble or a transfer syntax (its encoding)."""
+    """Parse a file into pydicom's Dataset, which this module calls `data` or `header`. The file may
+    lack the standard preamble, or its *transfer syntax*, which names its encoding and compression.
+    """
     from pydicom import dcmread, uid
 
     _check_inflated_size(file)
     data = dcmread(file, defer_size=LARGE_BYTES, stop_before_pixels=not with_pixels, force=True)
-    if not data.file_meta.get("TransferSyntaxUID"):  # pydicom has guessed it
+    # The decoders need a transfer syntax, so fill in the encoding that pydicom has guessed.
+    if not data.file_meta.get("TransferSyntaxUID"):
         is_implicit, is_little_endian = data.original_encoding
         explicit = uid.ExplicitVRLittleEndian if is_little_endian else uid.ExplicitVRBigEndian
         data.file_meta.TransferSyntaxUID = uid.ImplicitVRLittleEndian if is_implicit else explicit
@@ -192,15 +196,15 @@ def _check_inflated_size(file: Path) -> None:
     with file.open("rb") as opened:
         if opened.read(PREAMBLE_BYTES + 4)[PREAMBLE_BYTES:] != b"DICM":
             opened.seek(0)
-        # Read only the file's meta information, which is never deflated. It has the tags of group
-        # 2. It always has explicit value types (the `False`), and is little endian (the `True`).
+        # Read only the file's meta information, the tags of group 2. It is never deflated, and
+        # always has the same encoding.
         meta = read_dataset(opened, False, True, stop_when=lambda tag, *_: tag >> 16 != 2)
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
         # Inflate piece by piece, and keep only the size. The negative argument means raw deflate.
         inflater = zlib.decompressobj(-zlib.MAX_WBITS)
         size = 0
-        # A piece inflates to at most 17 MB.
+        # A piece of 16 kB inflates to at most 17 MB.
         while not inflater.eof and (piece := opened.read(1 << 14)):
             size += len(inflater.decompress(piece))
             if size > MAX_BYTES:
@@ -243,8 +247,8 @@ def _checked_plugin(header: Any) -> str:
 
 
 def _in_8_bits(stored: Values, brightness: Callable[[Values], Values]) -> Values:
-    """Convert stored values to 8 bits. `brightness` maps them to the range from 0 to 1. It gets
-    strips of rows, because it takes 8 bytes for each pixel."""
+    """Convert stored values to 8 bits. `brightness` maps them to the range from 0 to 1. It computes
+    in float64, so it gets strips of rows, which saves memory."""
     rows = max(1, STRIP_PIXELS // stored.shape[1])
     parts = (brightness(stored[top : top + rows]) for top in range(0, len(stored), rows))
     return numpy.concatenate(
@@ -336,6 +340,8 @@ def _usual_values(data: Any, stored: Values) -> Values:
 
 @dataclass(frozen=True, slots=True)
 class _Table:
+    """A lookup table (LUT)."""
+
     entries: Values  # the output values
     first: int  # the input value that maps to the first entry
     highest: int  # the highest output value that the table's bits allow

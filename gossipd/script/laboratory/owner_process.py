@@ -69,6 +69,8 @@ def run(start: Start) -> None:
     """Run the script in this process, as Python would."""
     threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
     _seed_generators(start.seed)
+    # The script's peers are ended below, and not by `end_all` at the exit. There the script's
+    # `evaluate` could start no threads, and its errors would be lost.
     atexit.unregister(end_all)
     try:
         if start.words[0] == "-m":
@@ -81,8 +83,6 @@ def run(start: Start) -> None:
     except SystemExit as exit:
         if exit.code not in (None, 0):
             raise
-    # End the peers now and not in `atexit`. There the script's `evaluate` could start no threads,
-    # and its errors would be lost.
     for peer in attached_peers():
         peer.end()
 
@@ -112,10 +112,11 @@ def _seed_generators(seed: int) -> None:
 
 def serve(modules: Sequence[str]) -> None:
     """Answer requests until the input ends. Each fork runs the script instead."""
+    # Keep standard output for the answers alone, because a package may print when it is imported.
     answers = os.fdopen(os.dup(sys.stdout.fileno()), "w", encoding="utf-8")
-    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # a package may print when it is imported
+    os.dup2(sys.stderr.fileno(), sys.stdout.fileno())
     can_fork = _import_packages(modules)
-    gc.freeze()  # or a collection in a fork would copy the pages of all objects
+    gc.freeze()  # otherwise a fork's garbage collection would touch, and so copy, the shared memory
     for line in sys.stdin:
         request = json.loads(line)
         answer: int | None
@@ -139,12 +140,13 @@ def _become_owner(start: Start, *, needs_new_python: bool) -> None:
     if needs_new_python or _is_bad_fork():
         processes.replace_process(start.command(), start.environment)  # does not return
     os.environ.update(start.environment)
+    # Watch which files the script writes. A new interpreter begins that when it imports `gossipd`.
     writes.watch()
     run(start)
 
 
 def _import_packages(modules: Sequence[str]) -> bool:
-    """Import what all owners need. Returns whether forks can use it."""
+    """Import what all owners need. Returns False if an import has failed or has opened the GPU."""
     try:
         for name in modules:
             importlib.import_module(name)

@@ -54,12 +54,13 @@ class Evaluations:
         """`models` are the torch modules that `evaluate` uses."""
         self._evaluate = evaluate
         self._ranks = ranks or Ranks()
+        # It estimates the number of records behind an accuracy, which is shared with other peers
+        # only if that number reaches the threshold for small cells.
         self._record_counter = RecordCounter(models)
 
     def answer(self) -> dict[str, Any]:
-        """Evaluate the current weights, and return the fields of the message `figures`.
+        """Evaluate the current weights, and return the fields of the answer to the learner:
 
-        The fields are:
         - `figures`: the metrics, by name;
         - `predictions`: the packed outputs and targets, if the script returns any;
         - `counted`: without predictions, a lower bound on the number of records behind the
@@ -105,7 +106,7 @@ class Evaluations:
             return {"figures": {}}
         answer: dict[str, Any] = {"figures": metrics}
         if not arrays and "accuracy" in metrics:
-            if isinstance(result, CountedMetrics):
+            if isinstance(result, CountedMetrics):  # a Flower client reports the number itself
                 records = result.records
             else:
                 records = self._record_counter.min_records(metrics["accuracy"])
@@ -131,9 +132,9 @@ class LateEvaluations:
 
     def __init__(self, evaluate: Callable[[], Metrics], models: Sequence[Any]) -> None:
         self._models = [weakref.ref(model) for model in models]
-        # `_reference()` returns `evaluate`, or None once that is freed. The reference is weak only
-        # if the function could keep the model alive: as a method, by a closure, or by a default
-        # argument.
+        # `_reference()` returns `evaluate`, or None once that is freed. It starts as a strong
+        # reference, and becomes a weak one if the function could keep the model alive: as a method,
+        # by a closure, or by a default argument.
         self._reference: Callable[[], Callable[[], Metrics] | None] = lambda: evaluate
         if inspect.isfunction(evaluate) and not (evaluate.__closure__ or evaluate.__defaults__):
             return  # it refers only to global names
@@ -223,7 +224,7 @@ def _rows(name: str, values: Any) -> list[Any]:
         raise ValueError(f"{name} must be [records] or [records, k], not {tuple(values.shape)}")
     if hasattr(values, "to_local"):
         raise ValueError(f"{name} is a DTensor: return its full_tensor()")
-    if hasattr(values, "__torch_dispatch__"):
+    if hasattr(values, "__torch_dispatch__"):  # a Tensor, whose subclass may not support `tolist`
         values = plain(values)
     if hasattr(values, "tolist"):
         return list(values.tolist())
@@ -244,7 +245,7 @@ def _floats(name: str, rows: list[Any]) -> array[float]:
 
 def _group_id(group: Any) -> bytes:
     """Hash the name of a group of records, such as a patient, to the bytes of a non-negative int64.
-    The hash is the same in every evaluation.
+    The hash is the same in every evaluation. The last byte is 0, which clears the sign.
     """
     return hashlib.blake2b(str(group).encode(errors="replace"), digest_size=7).digest() + b"\0"
 
@@ -285,6 +286,7 @@ def unpack_predictions(encoded: Mapping[str, Any], task: Task) -> Predictions:
         outputs = torch.cat([torch.zeros_like(outputs), outputs], dim=1)
     try:
         y = task.targets(y.squeeze(1))
+        # The number of outputs that these targets need.
         needed = int(y.max()) + 1 if task.has_classes else task.width(y, y, ())
         # More outputs than needed are allowed only for classes, because these records may lack the
         # highest classes.

@@ -25,12 +25,12 @@ from gossipd.script.hooks.optimizers import Optimizers, weights_in
 from gossipd.script.hooks.step_hooks import hook_steps
 from gossipd.script.processes.ranks import Ranks
 
-# Until the next check, processes take at most this multiple of the steps that were timed. A GPU
-# queues its work, so the first steps of a turn can look much faster than they are.
+# The steps until the next check are at most this multiple of the turn's steps so far. A GPU queues
+# its work, so the first steps of a turn can look much faster than they are.
 MAX_EXTRAPOLATION = 3
 # The optimizers of torch whose step is proportional to the current learning rate.
 PROPORTIONAL = ("SGD", "Adam", "AdamW", "Adamax", "NAdam", "RAdam", "RMSprop", "Adagrad")
-# Scaling each step afterwards needs a copy of the weights on their device: up to 128 MB in float32.
+# `StepScaler` needs a copy of the weights on their device. This limits it to 128 MB in float32.
 MAX_COPIED_VALUES = 2**25
 
 
@@ -47,7 +47,7 @@ class Deadline:
     def is_over(self, steps: int) -> bool:
         """Check whether the turn ends after `steps` steps. All processes must call this."""
         if not self._is_over and steps >= self._next_check:
-            further: int = self._ranks.share(self._further_steps(steps))
+            further: int = self._ranks.share(self._further_steps(steps))  # rank 0's number counts
             self._next_check = steps + further
             self._is_over = not further
         return self._is_over
@@ -63,6 +63,7 @@ class Deadline:
         # Would one more step of average length pass the deadline?
         if elapsed_s * (steps + 1) > self._seconds * steps:
             return 0
+        # A single process can check after each step. With no elapsed time, there is no estimate.
         if self._ranks.count == 1 or not elapsed_s:
             return 1
         steps_that_fit = int((self._seconds - elapsed_s) * steps / elapsed_s)
@@ -86,6 +87,7 @@ class RateScaler:
         """
         optimizers = self._optimizers
         self._factor = 1.0
+        # `all` has the innermost optimizers, and `with_wrappers` also those that wrap them.
         if optimizers is None or not all(map(is_proportional, optimizers.with_wrappers)):
             return
         trained = {id(weight) for weight in parameters if weight.requires_grad}
@@ -106,7 +108,7 @@ class RateScaler:
         return 1.0 if is_replaced else factor
 
     def _scale(self, optimizer: Any, *_: Any) -> None:
-        self._restore()  # the last step may have raised an error
+        self._restore()  # if the last step has raised an error, its rate was not restored
         if self._factor == 1:
             return
         for group in optimizer.param_groups:

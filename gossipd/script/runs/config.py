@@ -95,6 +95,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     Raises TypeError or ValueError for other defaults, and Refused for a value whose key or type
     the script does not declare."""
     global _declared
+    # Collect the defaults: the keywords, and in `positional.values` those from the namespace.
     positional = read_positional([data_dir, *arguments])
     data_dir = positional.data_dir
     if duplicate_keys := positional.values.keys() & defaults.keys():
@@ -104,9 +105,11 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     declared = {
         key: _as_builtin(key, value) for key, value in (positional.values | defaults).items()
     }
-    if reason := why_no_config(declared):
+    if reason := why_no_config(declared):  # the values are too many or too long, for example
         raise ValueError(f"gossipd.config: {reason}")
     flag_values = _values_from_flags(declared)
+    # Take the parent process's result if it has made the same call. Otherwise rank 0 finds the
+    # values. `followed` is as in `DeclaredConfig`.
     call_key = json.dumps([declared, flag_values, fresh_after(), str(data_dir)])
     inherited = _inherited_config(call_key)
     followed, values = inherited or in_first_process(
@@ -118,6 +121,7 @@ def config(data_dir: Any = None, /, *arguments: Any, **defaults: Any) -> dict[st
     if json.dumps([followed, values]) != json.dumps([_declared.followed, _declared.values]):
         _declared = DeclaredConfig(values, followed)
     chosen = declared | flag_values | {key: _widened(values[key], declared[key]) for key in values}
+    # Write the values into the namespace. With a `source`, this prints those that it replaces.
     source = "the founder's experiment" if followed else "--set"
     positional.set_values(chosen, source="" if inherited else source)
     return chosen
@@ -143,7 +147,7 @@ def fresh_after() -> int | None:
 
 
 def set_texts() -> dict[str, str]:
-    """Return the flags --set of `gossipd run`. Raises Refused."""
+    """Return the values of `gossipd run --set KEY=VALUE` by key, still as texts. Raises Refused."""
     try:
         return {
             str(key): str(text) for key, text in json.loads(os.environ.get(SET) or "{}").items()
@@ -279,4 +283,5 @@ def _check_followed(values: Config, declared: Config) -> None:
 
 
 def _widened(value: Value, default: Value) -> Value:
+    """Convert an int to a float if the default is a float."""
     return float(value) if type(value) is int and type(default) is float else value

@@ -37,7 +37,7 @@ from gossipd.system.console import can_ask
 if TYPE_CHECKING:
     from gossipd.api.scripts import FoundRun
 
-FETCH_S = 2.0  # between two requests for the model of a missed run
+FETCH_S = 2.0  # between two requests for the model of a run that has ended without this peer
 HAS_CREDENTIALS = (
     "the config seems to have a credential ({keys}), and every member of the network gets the"
     " config. To keep it at home, take it out of gossipd.config or [tool.flwr.app.config], and read"
@@ -90,7 +90,10 @@ def check_run_name(name: object) -> None:
 
 
 class RunRequest:
-    """The run of one call of `attach`. It is asked for again whenever the learner was lost."""
+    """Finds the run for one call of `attach`, and again whenever the script has lost its learner.
+
+    The caller repeats `locate` until no reason to wait is left, connects, and calls `on_attached`.
+    """
 
     def __init__(self, target: Target, name: str, fitter: JobFitter, ranks: Ranks) -> None:
         """`name` is the script's name for the run, or ''. All processes call this.
@@ -103,15 +106,17 @@ class RunRequest:
         self._target = target
         self._name = name
         self._fitter = fitter
+        # The result of `gossipd.config`. Its `followed` is not 0 if the values are the leader's.
         self._declared = declared_config()
         self._is_plain = not (name or self._declared.values)
         # The number of the experiment to which the script belongs; None while that is unknown.
         self._experiment = None if self._is_plain else self._declared.experiments.get(self.socket)
         self._fetched_at = -math.inf  # when a missed run's model was last requested
         config = json.dumps(self._declared.values, sort_keys=True)
+        # The flags --set need a call of `gossipd.config`.
         if set_texts() and not self._declared.values and not self._declared.followed:
             raise wrong_flag(NO_CONFIG)
-        if not ranks.all(ranks.share(config) == config):
+        if not ranks.all(ranks.share(config) == config):  # each process compares with rank 0
             raise Refused(OTHER_CONFIGS)
         last_config, last_name = _history.last.get(self.socket, ("", ""))
         self.follows_other_run = last_config == config and last_name != name
@@ -132,12 +137,13 @@ class RunRequest:
             if answer["action"] == "submit":
                 return self._submit(answer, hello)
         except ControlError as error:
-            # A plain script can do without an answer, except for `--fresh` with an old daemon.
+            # A plain script needs no answer, unless it has `--fresh` and the daemon is too old.
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
                 return self._after_error(error)
-            # The script tries to connect, and learns the cause of the error there.
+            # It just tries to connect. If the daemon has a real problem, that attempt reports it.
             return self._attach_to_current_job(hello)
         if answer["action"] == "refuse":
+            # RunRefused is the subclass for a script that has asked for a certain run.
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
             self._fetch_if_missed(answer, hello)
@@ -160,6 +166,7 @@ class RunRequest:
         _history.attached.add(location.run)
         if not self._is_plain:
             self._declared.experiments[self.socket] = location.experiment
+        # Explain the job's algorithm only for a run that trains, and not again for each fold.
         if not (location.is_finished or self.follows_other_run):
             self._fitter.explain()
 
@@ -193,8 +200,8 @@ class RunRequest:
         return Location(f"{self} begins")
 
     def _confirm_credentials(self) -> None:
-        """Warn before credentials in the config leave. On a terminal, ask too, unless the members
-        have them already. Raises Refused or ControlError."""
+        """Warn before a config with credentials is sent to the members. On a terminal, also ask for
+        consent, unless they have these values already. Raises Refused or ControlError."""
         values = self._declared.values
         keys = [key for key in values if is_credential(key, values[key])]
         if not keys:
@@ -227,8 +234,8 @@ class RunRequest:
         """Ask the daemon to fetch the run's final model, if this peer may lack it. Raises Refused.
 
         There are two cases:
-        - the job is at a run of this experiment that the script has not reached yet. Then the
-          script's own run may have ended without this peer;
+        - the script is behind: it has not yet attached to the job's current run, `answer["run"]`.
+          Then the run that it asks for may have ended without this peer;
         - the run has finished here, but its final model was lost.
         """
         is_behind = answer["run"] and answer["run"] not in _history.attached

@@ -31,7 +31,7 @@ from gossipd.script.terminal import say
 
 USUAL_ROUNDS = 100  # of a job that does not say training.rounds
 DEFAULT_LENGTH = {"rounds": USUAL_ROUNDS, "local_steps": 10}  # keys of [training]
-IS_FLOWER = "a client of Flower shows no optimizer"
+IS_FLOWER = "a client of Flower shows no optimizer"  # a value for `uncorrected`
 IGNORES_SAMPLES = "this job does not weigh peers by their `samples`"
 HOW_TO_WEIGH = (
     '. For that, its leader writes algorithm = {{{}weighting = "samples"}} at the top of the'
@@ -47,25 +47,17 @@ JobTable = dict[str, Any]
 
 @dataclass(frozen=True)
 class _ScriptJob:
-    """The network's current job. A field is empty if an older daemon does not report it.
+    """The network's current job. A field is empty if an older daemon does not report it."""
 
-    - `settings`: the job's tables; empty unless it is a job for scripts;
-    - `run`: the id of the current run;
-    - `chosen_keys`: the settings that gossipd has chosen because the job left them open;
-    - `fallback`: why the job does not have the default algorithm, or '';
-    - `written_length`: the value that the owner wrote for each key of the length, or None for a key
-      that the owner left open.
-    """
-
-    settings: JobTable = field(default_factory=dict)
+    settings: JobTable = field(default_factory=dict)  # empty unless it is a job for scripts
     is_own: bool = False  # whether this peer has submitted it
-    # Whether this peer or a neighbour has trained a round, perhaps of an earlier version of the
-    # job.
+    # Whether this peer or a neighbour has trained a round, perhaps of an earlier version.
     has_rounds: bool = False
-    run: str = ""
+    run: str = ""  # the id of the current run
     leader_name: str = ""
-    chosen_keys: tuple[str, ...] = ()
-    fallback: str = ""
+    chosen_keys: tuple[str, ...] = ()  # the keys of [algorithm] that the job has left to gossipd
+    fallback: str = ""  # why the job does not have the default algorithm, or ''
+    # For each key of the length: the value that the owner wrote, or None if it was left open.
     written_length: Mapping[str, Any] | None = None
     # The parameter `copy_of` for `job.submit`, if the daemon knows it. It keeps a changed copy of
     # this job from replacing a newer job.
@@ -88,7 +80,7 @@ class _ScriptJob:
     @property
     def may_change(self) -> bool:
         """Whether this peer may submit a fit of the job."""
-        # An experiment's run was fitted when it was submitted, in `JobFitter.submit`.
+        # A run that belongs to an experiment was fitted when `JobFitter.submit` submitted it.
         is_fitted = bool(self.settings.get("experiment", {}).get("number"))
         # An older daemon would accept a fit after the first round, and restart the run.
         return self.is_own and not is_fitted and (self.keeps_written_length or not self.has_rounds)
@@ -110,7 +102,11 @@ class _ScriptJob:
 
 
 class JobFitter:
-    """Fits the job of each new run to one script, if its peer may decide that."""
+    """Fits the job of each new run to one script, if its peer may decide that.
+
+    A plain script fits the job that is already there (`fit_current`). Any other script begins its
+    own runs (`submit`).
+    """
 
     def __init__(
         self,
@@ -181,7 +177,7 @@ class JobFitter:
         # An unchanged id means that the daemon has not begun a new run.
         if self._fitted_run != replaces:
             self._announce_length(written, fitted)
-        elif current.settings and not current.keeps_written_length:
+        elif current.settings and not current.keeps_written_length:  # an older daemon
             raise Refused(OLD_FOR_SECOND_FRESH)
 
     def fitted(self, written: JobTable) -> JobTable:
@@ -201,7 +197,7 @@ class JobFitter:
         training = fitted["training"]
         local_steps = training["local_steps"]
         text = f"this run has {_length_in_words(training)}"
-        if training.get("round_s"):
+        if training.get("round_s"):  # rounds by the clock
             text += (
                 f", one for each {local_steps} steps that the script plans. For another length,"
                 " set training.rounds in the job"
@@ -223,7 +219,7 @@ class JobFitter:
         """Tell the owner why the run, with its `rounds` rounds and `run_steps` steps, is not as
         long as the script wants.
         """
-        # A difference of less than one round needs no explanation.
+        # Say nothing if the run is shorter by less than one round.
         if not (self.steps and rounds) or 0 <= self.steps - run_steps < run_steps // rounds:
             return
         job = _script_job(self._target)
@@ -283,6 +279,7 @@ def _ignored_samples_warning(job: _ScriptJob) -> str:
         return ""
     if job.settings["privacy"]["mechanism"] != "none":
         return f"{IGNORES_SAMPLES}: a private job allows no such weighting"
+    # If the owner has chosen the algorithm, the suggested line must keep its name.
     name = "" if job.chosen_keys else f'name = "{algorithm["name"]}", '
     return IGNORES_SAMPLES + HOW_TO_WEIGH.format(name)
 
@@ -303,7 +300,7 @@ def fit_to_flower(target: Target, rounds: int, *, weighted: bool) -> None:
         script_params["uncorrected"] = IS_FLOWER
     fitted = _with_one_step_a_round(current.as_written(job), rounds)
     training = fitted["training"]
-    # If the daemon refuses the weighting, the length is submitted alone.
+    # First submit the length with the weighting. If the daemon refuses, submit the length alone.
     if weighted and job["algorithm"]["weighting"] == "equal":
         algorithm = job["algorithm"] | {"weighting": "samples"}
         params = {"job": {**fitted, "algorithm": algorithm}, **script_params}
@@ -348,14 +345,15 @@ def for_flower(job: JobTable, *, rounds: int, weighted: bool) -> JobTable:
     may_weigh = job["privacy"]["mechanism"] == "none" and not job["robust"]["liars"]
     if weighted and is_equal and may_weigh:
         fitted["algorithm"] = algorithm | {"weighting": "samples"}
-    # An empty table [plan] leaves the plan to gossipd, whose compression needs many short rounds.
+    # With an empty table [plan], gossipd would choose a plan. Switch that off, because its
+    # compression needs many short rounds, and a Flower client's rounds are long.
     if job.get("plan") == {}:
         fitted["plan"] = {"auto": False}
     return fitted
 
 
 def check_weighting(target: Target) -> None:
-    """Tell the owner of a client if the job's averages are not those of FedAvg."""
+    """Tell the owner of a Flower client if the job does not weight the peers as FedAvg does."""
     job = _script_job(target).settings
     if job and job["algorithm"]["weighting"] != "samples":
         say(
@@ -384,7 +382,7 @@ def _script_job(target: Target) -> _ScriptJob:
         return _ScriptJob()
     run = job_reply["run"]
     neighbours = status["neighbour_states"].values()
-    # A neighbour may still be in the run before; older daemons do not say in which it is.
+    # Leave out neighbours that are still in an earlier run. Older daemons do not name the run.
     rounds = [peer["round"] for peer in neighbours if peer.get("run", run) == run]
     return _ScriptJob(
         job_reply["job"],

@@ -24,30 +24,30 @@ class Hello:
     """
 
     version: int = VERSION
+    """The version of the protocol between script and learner."""
     pid: int = 0
-    # The number of the script's processes in torch.distributed.
     processes: int = 1
+    """The number of the script's processes in torch.distributed."""
     run: str = ""
     """The id of the run that the daemon has named; '' for whichever is current."""
-    # Whether the daemon has said that this run has ended already.
     is_run_finished: bool = False
+    """Whether the daemon has said that this run has ended already."""
 
-    # The names and shapes of the exchanged parameters, in the order of the shared vector.
     parameters: Shapes
+    """The names and shapes of the exchanged parameters, in the order of the flat vector."""
     buffers: Shapes = field(default_factory=list)
     state_extras: StateExtras = field(default_factory=dict)
+    """The rest of the state_dict: the names of tied tensors, and small constant buffers."""
     properties: Properties = field(default_factory=dict)
-    """From `attach(agree=…)` and from samples of the frozen weights (`agreement`)."""
+    """The values of `attach(agree=…)`, and a hash of some values of the frozen weights."""
     optional_properties: Properties = field(default_factory=dict)
-    """Properties that are compared only with peers that have them too
-    (`gossipd.script.model.meaning`).
-    """
+    """Properties such as a vocabulary, which are compared only with peers that have them too."""
     frozen_hashes: tuple[str, ...] = ()
-    """The hash of each frozen tensor (`gossipd.script.model.frozen`)."""
+    """The hash of each whole frozen tensor."""
     has_grown: bool = False
-    """Whether the script trains more layers than when it attached first."""
-    # Whether the layers that were added last are known to be untrained on the owner's records.
+    """Whether the script has unfrozen further layers since it first attached."""
     are_new_layers_untrained: bool = False
+    """Whether the layers that were unfrozen last are known to be untrained on the owner's data."""
     has_stepped: bool | None = None
     """Whether the weights were trained on the owner's records."""
 
@@ -57,19 +57,20 @@ class Hello:
     """The records of one step, in all processes together; 0 if that is unknown."""
     sampling_rate: float = 0.0
     """In a private script, the probability that a record is in a step; else 0."""
-    evaluates: bool = False  # whether the script has a function `evaluate`
+    evaluates: bool = False
+    """Whether the script has a function `evaluate`."""
     counts_optimizer_steps: bool | None = None
-    """False if the script counts the calls of `peer.step`."""
+    """True if the optimizer's steps are counted; false if the calls of `peer.step` are."""
     follows_clock: bool | None = None
     """Whether the script can end a turn after a given time."""
     why_uncorrected: str | None = None
     """Why `scaffold` cannot correct the script's gradients; '' if it can."""
-    # Whether the script understands `Welcome.segment_names`.
     reads_segment_names: bool = False
+    """Whether the script understands `Welcome.segment_names`."""
     follows_plans: bool = False
     """Whether the script can take turns of several rounds, with an overlap that changes."""
-    # Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs.
     has_nesterov_momentum: bool = False
+    """Whether all optimizers are SGD with Nesterov momentum, as the algorithm `qg-dsgdm` needs."""
     optimizer: dict[str, str] = field(default_factory=dict)
     """The settings of its optimizers, by name."""
 
@@ -93,14 +94,18 @@ class Welcome:
     parts: int
     exchanges_buffers: bool
     needs_initial_weights: bool
-    """Whether the script has to write its weights first, and then send `ready`."""
+    """Whether the script has to write its weights to the shared memory, and then send `ready`."""
     segment_names: tuple[str, ...] = ()
     """The segments' names, in the order of their file descriptors. Older daemons send none."""
     has_guard: bool = False
-    """Whether the learner needs the `sizes` of each turn, and may answer with `undo`."""
-    corrects_gradients: bool = False  # with the algorithm `scaffold`
+    """Whether the script must report how far each turn has moved the model. The learner may then
+    have it undo the turn.
+    """
+    corrects_gradients: bool = False
+    """Whether the script must apply the correction of `scaffold`."""
     has_secure_aggregation: bool = False
-    run: str = ""  # its id
+    run: str = ""
+    """The run's id."""
     is_from_neighbour: bool = False
     """Whether the run has ended without this peer, so that its model is a neighbour's."""
     optimizer: dict[str, str] = field(default_factory=dict)
@@ -109,10 +114,10 @@ class Welcome:
     # The remaining fields announce features that older daemons lack.
     continues_after_end: bool = False
     """Whether the daemon goes on mixing the model of a script that has ended."""
-    # Whether the script may attach again with layers that it has unfrozen.
     accepts_new_layers: bool = False
+    """Whether the script may attach again with layers that it has unfrozen."""
     accepts_folder: bool = False
-    """Whether the learner accepts the message `folder` (`gossipd.script.protocol`)."""
+    """Whether the script may send `folder`, which says how a Hugging Face model is exported."""
     compares_properties: bool = False
     compares_optional_properties: bool = False
 

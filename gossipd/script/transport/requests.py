@@ -19,16 +19,17 @@ class Turn:
     - `span`: with a plan, the number of rounds in this turn; 0 for an ordinary turn of one round;
     - `noise`: with differential privacy, the noise relative to the clipping norm; else 0;
     - `clip`: with differential privacy, the clipping norm; else 0;
-    - `mu`: μ of the algorithm `qg-dsgdm` (`gossipd.script.optimization.momentum`); else 0;
+    - `mu`: with the algorithm `qg-dsgdm`, the newest round's weight μ in the momentum; else 0;
     - `discards`: true if the last turn was undone, so the optimizer's momentum must be dropped;
     - `seconds`: if above 0, train for this time instead of `steps`
       (`gossipd.script.optimization.by_clock`);
     - `share`: with `seconds`, the factor for the learning rate, if it can be applied;
-    - `judges`: true if the script must check its steps for harm (`gossipd.script.guard.outliers`);
+    - `judges`: true if the script's guard must check its steps (`gossipd.script.guard.outliers`);
     - `norm`: the norm of the model's parameters, for that check;
     - `corrected`: true if shared memory has a correction for the gradients
       (`gossipd.script.correction.gradients`);
-    - `factor`: multiplies the corrected steps (`gossipd.script.correction.step_scale`).
+    - `factor`: multiplies the length of each corrected step
+      (`gossipd.script.correction.step_scale`).
     """
 
     round: int
@@ -62,8 +63,11 @@ class Turn:
 class Snapshot:
     """Write the weights and the mean gradient to shared memory. On the wire, this is `write`.
 
-    The fields matter only after a turn with both `seconds` and `mu`. They are the arguments of
-    `gossipd.script.optimization.momentum.QuasiGlobalMomentum.rescale`, which explains them.
+    The fields matter only after a turn with both `seconds` and `mu`. They prepare its update for
+    being scaled to the effective steps (`rescale` in `gossipd.script.optimization.momentum`):
+
+    - `carry`: how far the weights first move along the turn's initial momentum;
+    - `counts`: the effective steps, divided by this peer's steps.
     """
 
     carry: float = 0.0
@@ -113,7 +117,7 @@ class Finish:
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """The connection has ended."""
+    """The connection has ended. The learner does not send this; the script's side makes it."""
 
 
 Request = Turn | Snapshot | Undo | Evaluate | Pause | Resume | Say | Refuse | Finish | Closed
@@ -133,13 +137,15 @@ _TYPES: dict[str, type[Request]] = {
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """A version of the model in shared memory. `changed` has the ranges of the vector that the
-    mixing has changed. If it is None, the whole model replaces the script's model.
+    """The model in shared memory. The script loads it if the number `version` is new to it.
+
+    `changed` has the ranges of the vector that the mixing has changed. If it is None, the whole
+    model replaces the script's model.
     """
 
     version: int
     changed: Ranges | None
-    is_joint: bool | None = None  # None from a daemon before 0.7.0
+    is_joint: bool | None = None  # whether it is a joint model; None from a daemon before 0.7.0
 
 
 @dataclass(frozen=True, slots=True)
