@@ -210,7 +210,7 @@ def _peer_without_daemon(
     steps: int,
     evaluate: Callable[[], Metrics] | None,
 ) -> Peer:
-    peer = Peer(trained, ranks, None, optimizers=optimizers, steps=steps, evaluate=evaluate)
+    peer = Peer(trained, ranks, attach=None, optimizers=optimizers, steps=steps, evaluate=evaluate)
     # `gossipctl compare` sets this variable, to get the script's metrics at its exit.
     if (metrics_file := os.environ.get("GOSSIPD_FIGURES")) and ranks.is_first:
         # That command also evaluates other models, by loading them into `weights`. This is

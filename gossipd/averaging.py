@@ -146,7 +146,7 @@ def _with_longer_timeout(target: Target, timeout_s: float) -> Target:
 def _result(x: T, means: Mapping[str, Any], metadata: Mapping[str, str]) -> Average[T]:
     """Return the means in the form of `x`."""
     originals = _named(x)
-    means = {name: _like(value, means[name]) for name, value in originals.items()}
+    means = {name: _placed_like(value, means[name]) for name, value in originals.items()}
     value: Any
     if isinstance(x, dict):
         value = copy.copy(x)  # keeps its class, and the `_metadata` of a state_dict
@@ -314,7 +314,7 @@ def _bytes_of(array: Any) -> memoryview:
     return memoryview(array.reshape(-1).view("uint8"))
 
 
-def _like(original: Any, mean: Any) -> Any:
+def _placed_like(original: Any, mean: Any) -> Any:
     """Move a mean to the device of the `original` tensor. For a numpy scalar, return a scalar."""
     if _is_tensor(original):
         return mean.to(original.device)

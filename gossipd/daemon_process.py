@@ -171,7 +171,9 @@ def start_daemon(
             # If the write fails, the daemon has ended, and its log has the reason.
             with contextlib.suppress(OSError), process.stdin:
                 process.stdin.write(json.dumps(request).encode())
-        return DaemonProcess(process, _await_ready(process, log, on_waiting, bool(wrapper)), log)
+        return DaemonProcess(
+            process, _await_ready(process, log, on_waiting, is_wrapped=bool(wrapper)), log
+        )
     except BaseException:
         process.kill()  # the daemon has nothing to save yet
         process.wait()

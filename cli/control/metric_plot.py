@@ -26,7 +26,7 @@ REPORTED = "reported."
 # The titles of gossipd's own metrics that are drawn by default, by their names in a stored round.
 TITLES = {"loss": "training loss", "accuracy_after": "accuracy", "test_loss": "held-out loss"}
 # Maps a metric's name in the table of `gossipctl job runs` to its name in a stored round.
-OF_TABLE = {"train_loss": "loss", "loss": "test_loss", "accuracy": "accuracy_after"}
+STORED_NAMES = {"train_loss": "loss", "loss": "test_loss", "accuracy": "accuracy_after"}
 COLOURS = 10  # in matplotlib's cycle
 DASHES = ("-", "--", ":", "-.")
 MAX_RUNS = COLOURS * len(DASHES)  # further lines would look like earlier ones
@@ -68,7 +68,7 @@ def draw(histories: Sequence[History], wanted: Sequence[str] = ()) -> Figure:
         raise ControlError(USAGE, message)
 
     curves = [_curves(history) for history in histories]
-    all_names = _panels([name for curve in curves for name in curve], wanted)
+    all_names = _choose_metrics([name for curve in curves for name in curve], wanted)
     names = all_names if wanted else all_names[:MAX_PANELS]
     labels = [_legend_label(history.label) for history in histories]
     columns = min(len(names), PANELS_IN_ROW)
@@ -118,14 +118,14 @@ def _curves(history: History) -> dict[str, dict[int, float]]:
     return curves
 
 
-def _panels(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
+def _choose_metrics(names: Sequence[str], wanted: Sequence[str]) -> list[str]:
     """Choose which of the stored metrics `names` get a panel. Raises ControlError."""
     names = list(dict.fromkeys(names))
     short = [name.removeprefix(REPORTED) for name in names]
     # `known` maps each name that the user may write to the stored name. In rising priority, the
     # user may write the stored name, the name in the table of runs, or a script's own name.
     known = {name: name for name in names}
-    known |= {title: name for title, name in OF_TABLE.items() if name in names}
+    known |= {title: name for title, name in STORED_NAMES.items() if name in names}
     reported = [name.removeprefix(REPORTED) for name in names if name.startswith(REPORTED)]
     known |= {name: REPORTED + name for name in reported}
     if unknown := [name for name in wanted if name not in known]:

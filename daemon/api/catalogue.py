@@ -70,7 +70,7 @@ async def join(
 ) -> JobMembership:
     """Train a job of job.list, by its name or id. It may wait for the owner's approval."""
     terms = Terms(joined=True, data=data, script=script, priority=priority)
-    return await _take_part(node, name, terms)
+    return await _join_or_leave(node, name, terms)
 
 
 @method(
@@ -84,7 +84,7 @@ async def leave(node: Node, /, name: JobName) -> JobMembership:
     # If updates repeat, the difference between this peer's last secure sum and later sums without
     # it could reveal its update. `last_sum_members` is empty unless there is that risk.
     is_exposed = named(node, name).approval_keeper.last_sum_members()
-    answer = await _take_part(node, name, Terms(joined=False))
+    answer = await _join_or_leave(node, name, Terms(joined=False))
     if is_exposed:
         answer["warning"] = LEAVING
     return answer
@@ -102,8 +102,8 @@ async def remove(node: Node, /, name: JobName) -> JobMembership:
     return _membership(job)
 
 
-async def _take_part(node: Node, name: str, terms: Terms) -> JobMembership:
-    """Join or leave a job, as the owner's choices in `terms` say."""
+async def _join_or_leave(node: Node, name: str, terms: Terms) -> JobMembership:
+    """Apply the owner's choices for a job, its `terms`."""
     job = named(node, name)
     if job is node.catalogue.first and not node.config.learner.enabled:
         raise RpcError(Code.NOT_TRAINING, "this daemon was started without a learner")

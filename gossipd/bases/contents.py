@@ -21,7 +21,7 @@ INDEX = "model.safetensors.index.json"
 PICKLES = (".bin", ".pt", ".pth", ".ckpt", ".pkl")
 VOCABULARIES = ("vocab.txt", "vocab.json", "merges.txt")
 # The JSON files in which external settings are refused. PROCESSOR is "processor_config.json".
-TEXT_SETTINGS = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
+CHECKED_FILES = ("config.json", "tokenizer_config.json", "preprocessor_config.json", PROCESSOR)
 T5 = ("t5", "mt5", "umt5")  # model types of which only the encoder half is used
 EXAMPLES = "such as timm/resnet18.a1_in1k or sentence-transformers/all-MiniLM-L6-v2"
 # Settings that name code, another model or another file of weights.
@@ -91,7 +91,7 @@ def contents_of(folder: Path, names: Collection[str] | None = None) -> Contents:
             "it has no config.json; save the model with save_pretrained, or with"
             " timm.models.save_for_hf"
         )
-    for file in TEXT_SETTINGS:
+    for file in CHECKED_FILES:
         _refuse_external_settings(settings(folder, file), file)
     config = settings(folder, "config.json")
     needed = ["config.json", *weights]

@@ -31,7 +31,7 @@ MAX_TOKENS = 8192  # the most tokens in one input of the network, even if the ba
 USUAL_TOKENS = 512  # if the base names no limit
 # An upper bound on the characters of a token. So that a huge text is not tokenized whole, it is
 # first cut to this many characters for each allowed token.
-CHARACTERS_A_TOKEN = 100
+MAX_TOKEN_CHARACTERS = 100
 # The pooling modes of sentence-transformers: the current name, and the name in older configs. The
 # order is the order in which sentence-transformers concatenates them.
 POOLINGS = {
@@ -96,11 +96,11 @@ class Tokenizer:
     def length(self, text: str) -> int:
         """The number of tokens of a whole text."""
         # This limit is so large that nothing is cut.
-        return len(self._tokens([text], sys.maxsize // CHARACTERS_A_TOKEN)[0])
+        return len(self._tokens([text], sys.maxsize // MAX_TOKEN_CHARACTERS)[0])
 
     def _tokens(self, texts: Sequence[str], limit: int) -> list[list[int]]:
         """Return at most `limit` token ids for each text, with the prefix and special tokens."""
-        texts = [(self._prefix + text).strip()[: limit * CHARACTERS_A_TOKEN] for text in texts]
+        texts = [(self._prefix + text).strip()[: limit * MAX_TOKEN_CHARACTERS] for text in texts]
         # Replace lone surrogates, which are not valid UTF-8, by "?".
         texts = [text.encode(errors="replace").decode() for text in texts]
         texts = [text.lower() for text in texts] if self._lowers else texts

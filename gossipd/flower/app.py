@@ -45,8 +45,7 @@ from gossipd.script.terminal import say
 # The name of the run if the app has no run config. `fit_job`, which sets the number of rounds, is
 # applied only to a run that has a name or a config.
 RUN_WITHOUT_CONFIG = "flower"
-# Why the gradients are not corrected, by default.
-NOT_ASKED = "a Flower app does that only with --correct after its folder"
+WHY_OFF = "a Flower app does that only with --correct after its folder"
 # The remedy if the app raises a KeyError.
 KEY_REMEDY = (
     "if the app reads {key} from its node config, write after the folder: --node-config {key}=VALUE"
@@ -130,14 +129,14 @@ def _train(
         return for_flower(job, rounds=strategy.rounds, weighted=True)
 
     client = _ServedClient(app, strategy, generators)
-    # The configs for `fit` and `evaluate` are empty, because the strategy writes them.
-    calls = Calls(client, {}, {}, key_remedy=KEY_REMEDY)
+    # The configs are empty, because the strategy writes them.
+    calls = Calls(client, config={}, evaluate_config={}, key_remedy=KEY_REMEDY)
     with generators.swapped():
         first = strategy.first()
     training = Training(
         calls,
         first or calls.first(),  # the initial parameters: the strategy's, or else the client's
-        correction=None if is_alone() else FitCorrection(why_off="" if corrects else NOT_ASKED),
+        correction=None if is_alone() else FitCorrection(why_off="" if corrects else WHY_OFF),
         on_dropped_fit=app.clear_state,
     )
     peer = training.attach(

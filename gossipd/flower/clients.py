@@ -18,7 +18,7 @@ from gossipd.script.protocol import Refused
 
 Config = Mapping[str, Any]
 COUNT = "num-examples"  # the metric by which Flower's strategies weigh a message
-VALID_S = 365 * 24 * 3600.0  # a message's time to live: one year, so it never expires
+MESSAGE_TTL_S = 365 * 24 * 3600.0  # one year, so that a message never expires
 
 
 @dataclass(frozen=True)
@@ -121,7 +121,7 @@ class App:
         if not self._has_client_fn:  # only the older style has a message that asks for parameters
             return {}
         content = RecordDict({"getparametersins.config": ConfigRecord()})
-        return _arrays(self._ask(Request("get_parameters", content), 0))
+        return _arrays(self._ask(Request("get_parameters", content), round=0))
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
         request = self.request("train", arrays, config, round)
@@ -186,7 +186,7 @@ class App:
             reply_to_message_id="",
             group_id=str(round),
             created_at=time.time(),
-            ttl=VALID_S,
+            ttl=MESSAGE_TTL_S,
             message_type=message_type,
         )
         reply = self._app(Message(content=request.content, metadata=metadata), self._context)
@@ -241,8 +241,8 @@ def _checked_triple(returned: Any, method: str, first: str) -> tuple[Any, int, M
     """Check that the client's `method` has returned (value, number of examples, metrics). `first`
     names the value in the error message.
     """
-    is_three = isinstance(returned, tuple | list) and len(returned) == 3
-    if not is_three or not isinstance(returned[2], Mapping):
+    is_triple = isinstance(returned, tuple | list) and len(returned) == 3
+    if not is_triple or not isinstance(returned[2], Mapping):
         raise Refused(
             f"{method} has to return ({first}, number of examples, dictionary of metrics)"
         )

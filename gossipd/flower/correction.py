@@ -79,7 +79,7 @@ class FitCorrection:
         # whole list is None until the early fit has found the matches.
         self._matches: list[int | None] | None = None
         self._is_early_fit = not why_off  # whether the next or current fit is the early fit
-        self._is_wanted = False  # whether the learner has asked to correct this turn
+        self._corrects_turn = False  # whether the learner has asked to correct this turn
         # bfloat16 [2, values], in the order of the arrays. numpy lacks that type, so it is uint16.
         self._correction_and_lookahead: Array | None = None
         self._mean: Array | None = None  # the last fit's mean gradient, float32 [values]
@@ -94,7 +94,7 @@ class FitCorrection:
         """Correct the next fit. `shared` has the correction and the lookahead; None means zeros.
         They are copied, so `in_place` is not used.
         """
-        self._is_wanted = True
+        self._corrects_turn = True
         self._correction_and_lookahead = (
             None if shared is None else np.frombuffer(shared, np.uint16).reshape(2, -1).copy()
         )
@@ -108,13 +108,13 @@ class FitCorrection:
 
     def end(self) -> None:
         """Leave the gradients as they are until the next turn."""
-        self._is_wanted = False
+        self._corrects_turn = False
         self._correction_and_lookahead = None
 
     def around(self, fit: Callable[[], Result], arrays: Named) -> Result:
         """Call `fit`, which trains from `arrays`, and correct its steps."""
         self._mean = None
-        if not (self._is_early_fit or self._is_wanted):
+        if not (self._is_early_fit or self._corrects_turn):
             return fit()
         if "torch" in sys.modules:
             listen_to_steps(self)  # each optimizer's step now calls `before_step`
@@ -167,7 +167,7 @@ class FitCorrection:
             return OTHER_START
         correction = GradientCorrection(optimizers, lambda: weights, current_ranks())
         correction.begin_turn(self._correction_of(weights, start))
-        correction.step_factor = self.step_factor if self._is_wanted else 1.0
+        correction.step_factor = self.step_factor if self._corrects_turn else 1.0
         correction.join_step(optimizer)  # the optimizer's first step has begun already
         self._fit_optimizer = _FitOptimizer(optimizer, weights, matching, correction)
         return ""
@@ -189,14 +189,14 @@ class FitCorrection:
     def _end_fit(self, returned: list[Array]) -> None:
         """Keep the mean gradient of a fit, or report why it cannot be used."""
         self.optimizer_kind = ""
-        reason = self._obstacle or self._keep_mean(returned)
+        reason = self._obstacle or self._store_matches_and_mean(returned)
         if self._is_early_fit:
             self.why_uncorrected = reason
         elif reason and reason not in self._printed_reasons:
             self._printed_reasons.add(reason)
             say(f"this round's model is only averaged, as by FedAvg, because {reason}")
 
-    def _keep_mean(self, returned: list[Array]) -> str:
+    def _store_matches_and_mean(self, returned: list[Array]) -> str:
         """Store the matches and the mean gradient. Returns why that is not possible, or ''."""
         fit_optimizer = self._fit_optimizer
         start = self._start

@@ -131,7 +131,7 @@ class ServerRun:
         with contextlib.ExitStack() as stack:
             for kind in _with_subclasses(FlowerStrategy):
                 if "start" in vars(kind):
-                    stack.enter_context(_replaced(kind, "start", self._start_for(kind)))
+                    stack.enter_context(_replaced(kind, "start", self._start_replacement(kind)))
             stack.enter_context(_replaced(Server, "fit", self._fit))
             stack.enter_context(_replaced(DefaultWorkflow, "__call__", self._run_workflow))
             try:
@@ -156,7 +156,7 @@ class ServerRun:
         self._has_trained = True
         return self._train(strategy)
 
-    def _start_for(self, kind: type[FlowerStrategy]) -> Callable[..., Any]:
+    def _start_replacement(self, kind: type[FlowerStrategy]) -> Callable[..., Any]:
         """Return the replacement for the method `start` of the strategy class `kind`."""
         start = kind.start
 

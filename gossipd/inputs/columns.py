@@ -271,7 +271,7 @@ def with_features(columns: Columns, features: int) -> Columns:
 
 def features_in(columns: Columns, inputs: int) -> int:
     """Compute the base's number of features from the model's total number of `inputs`."""
-    inputs_with_one_feature = width(with_features(columns, 1))
+    inputs_with_one_feature = width(with_features(columns, features=1))
     # Each feature beyond the first adds one input for each column that the base reads.
     return 1 + (inputs - inputs_with_one_feature) // max(1, len(base_columns(columns)))
 

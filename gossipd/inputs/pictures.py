@@ -162,7 +162,7 @@ def has_converted_colours(file: Path) -> bool:
     """Whether versions 2 and 3 of the preparation give other pixels for a picture."""
     try:
         with opened(file, preparation=AS_SEEN) as image:
-            return not Colours.of(image, 0).are_as_stored
+            return not Colours.of(image, white=0).are_as_stored
     except PictureDamaged:
         return False
 
@@ -198,7 +198,7 @@ def opened(
             if side and image is not file and image.format in ("JPEG", "MPO"):
                 # `draft` makes the decoder skip detail. A caller's own image is left as it is. MPO
                 # is a JPEG file with further pictures, as cameras write it.
-                image.draft(None, (side, side))
+                image.draft(mode=None, size=(side, side))
             yield image
     except Image.DecompressionBombError as error:
         raise PictureDamaged(f"it is too large; {formats.LIMIT}") from error

@@ -138,10 +138,10 @@ class Listener:
             self._socket = stack.enter_context(bound_socket(HOST, 0))
             self._socket.listen(socket.SOMAXCONN)
             self._socket.setblocking(False)
-            # The thread sends one byte to `_owner_end` for each proven client, so that the code
+            # The thread sends one byte to `_caller_end` for each proven client, so that the code
             # that uses this listener can wait with `select`. Closing that end stops the thread.
-            self._owner_end, self._thread_end = map(stack.enter_context, socket.socketpair())
-            self._owner_end.setblocking(False)
+            self._caller_end, self._thread_end = map(stack.enter_context, socket.socketpair())
+            self._caller_end.setblocking(False)
             port = self._socket.getsockname()[1]
             self._address = _Address(port, os.getpid(), os.urandom(PART_BYTES))
             fields = self._address._asdict() | {"secret": self._address.secret.hex()}
@@ -152,11 +152,11 @@ class Listener:
 
     def fileno(self) -> int:
         """Return the number of a socket that is readable while a proven client waits."""
-        return self._owner_end.fileno()
+        return self._caller_end.fileno()
 
     def accept(self) -> socket.socket:
         """Return the next proven client. Raises BlockingIOError."""
-        self._owner_end.recv(1)
+        self._caller_end.recv(1)
         return self._proven.popleft()
 
     def close(self) -> None:
@@ -164,7 +164,7 @@ class Listener:
         with suppress(OSError):
             if _read_address(self._path) == self._address:
                 files.remove(self._path)
-        self._owner_end.close()
+        self._caller_end.close()
         self._thread.join()
         for connection in (self._socket, self._thread_end, *self._unproven, *self._proven):
             connection.close()

@@ -178,7 +178,7 @@ def end_with_this_process(pid: int) -> bool:
     """
     if sys.platform == "win32":
         with contextlib.suppress(OSError):  # the child has ended already
-            _add_to_job(_job_of_children(), pid)
+            _add_to_job_object(_job_object_of_children(), pid)
             return True
     return False
 
@@ -323,8 +323,8 @@ class ProcessTree:
         if sys.platform == "win32":
             import psutil
 
-            self._job = _new_job()
-            _add_to_job(self._job, pid)
+            self._job = _new_job_object()
+            _add_to_job_object(self._job, pid)
             try:
                 psutil.Process(pid).resume()
             except psutil.Error as error:
@@ -442,7 +442,7 @@ if sys.platform == "win32":
         finally:
             _winapi.CloseHandle(handle)
 
-    def _new_job() -> Any:
+    def _new_job_object() -> Any:
         """Create a job object whose processes are killed when its handle is closed."""
         import win32job
 
@@ -455,9 +455,9 @@ if sys.platform == "win32":
 
     # Returns the one job object of `end_with_this_process`. The cache keeps its handle open until
     # this process ends, and Windows then kills the processes in it.
-    _job_of_children = functools.cache(_new_job)
+    _job_object_of_children = functools.cache(_new_job_object)
 
-    def _add_to_job(job: Any, pid: int) -> None:
+    def _add_to_job_object(job: Any, pid: int) -> None:
         """Put a process into a job object. Raises OSError."""
         import pywintypes
         import win32api

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple, Protocol
 RESTART_SETTING = "net.ipv4.tcp_slow_start_after_idle"
 RESTART_FILE = Path("/proc/sys", *RESTART_SETTING.split("."))
 # The congestion controls that Linux uses by default.
-LINUX_DEFAULTS = (b"cubic", b"reno")
+DEFAULT_CONGESTION_CONTROLS = (b"cubic", b"reno")
 CTRL_C_S = 0.25  # The longest delay before Ctrl-C interrupts a wait. A person hardly notices it.
 NAME_BYTES = 16  # the longest name of a congestion control (TCP_CA_NAME_MAX)
 # Byte offsets in Linux's struct tcp_info.
@@ -174,7 +174,7 @@ def restarts_window(connection: Socket) -> bool:
     with Linux's defaults.
     """
     name = _linux_option(connection, "TCP_CONGESTION", NAME_BYTES)
-    if name.partition(b"\0")[0] not in LINUX_DEFAULTS:
+    if name.partition(b"\0")[0] not in DEFAULT_CONGESTION_CONTROLS:
         return False
     try:
         return RESTART_FILE.read_bytes().strip() != b"0"

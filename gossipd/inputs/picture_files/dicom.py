@@ -198,7 +198,12 @@ def _check_inflated_size(file: Path) -> None:
             opened.seek(0)
         # Read only the file's meta information, the tags of group 2. It is never deflated, and
         # always has the same encoding.
-        meta = read_dataset(opened, False, True, stop_when=lambda tag, *_: tag >> 16 != 2)
+        meta = read_dataset(
+            opened,
+            is_implicit_VR=False,
+            is_little_endian=True,
+            stop_when=lambda tag, *_: tag >> 16 != 2,
+        )
         if meta.get("TransferSyntaxUID") != uid.DeflatedExplicitVRLittleEndian:
             return
         # Inflate piece by piece, and keep only the size. The negative argument means raw deflate.
@@ -293,7 +298,7 @@ def _brightness(
         low = 0.0
         high = white
     else:
-        measured_values = measured(_usual_values(data, stored))
+        measured_values = measured(_spanning_values(data, stored))
         low = float(measured_values.min())
         high = float(measured_values.max())
     is_negative = data.PhotometricInterpretation == "MONOCHROME1"
@@ -323,7 +328,7 @@ def _window_ends(centre: float, width: float, function: str | None) -> tuple[flo
     return low, high if is_exact else high - 1
 
 
-def _usual_values(data: Any, stored: Values) -> Values:
+def _spanning_values(data: Any, stored: Values) -> Values:
     """The stored values that span black to white if the file has no window."""
     if data.BitsAllocated <= 8:
         # With up to 8 bits, use all possible values. PixelRepresentation is 1 for signed values.

@@ -67,7 +67,7 @@ class Start:
 
 def run(start: Start) -> None:
     """Run the script in this process, as Python would."""
-    threading.Thread(target=_end_with, args=(os.getppid(),), daemon=True).start()
+    threading.Thread(target=_exit_with_parent, args=(os.getppid(),), daemon=True).start()
     _seed_generators(start.seed)
     # The script's peers are ended below, and not by `end_all` at the exit. There the script's
     # `evaluate` could start no threads, and its errors would be lost.
@@ -97,7 +97,7 @@ def _run_file(file: Path) -> None:
     exec(compile(file.read_bytes(), module.__file__, "exec", dont_inherit=True), vars(module))
 
 
-def _end_with(parent: int) -> None:
+def _exit_with_parent(parent: int) -> None:
     processes.wait_for_parent(parent)
     os._exit(1)
 

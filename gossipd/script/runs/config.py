@@ -237,7 +237,7 @@ def _find_config(
     answer = None if is_alone() else _await_experiment(locate(data_dir=data_dir), flag_values)
     if answer is None or answer["leads"]:
         return 0, declared | flag_values
-    _check_followed(answer["config"], declared)
+    _check_leader_values(answer["config"], declared)
     return answer["experiment"], answer["config"]
 
 
@@ -263,7 +263,7 @@ def _await_experiment(target: Target, flag_values: Config) -> FoundConfig | None
         waiting.pause(reason)
 
 
-def _check_followed(values: Config, declared: Config) -> None:
+def _check_leader_values(values: Config, declared: Config) -> None:
     """Raise Refused unless the script declares each of the leader's values, with its type."""
     for key, value in values.items():
         shown = config_in_words({key: value})

@@ -139,7 +139,7 @@ class RunRequest:
         except ControlError as error:
             # A plain script needs no answer, unless it has `--fresh` and the daemon is too old.
             if not self._is_plain or (is_unknown_method(error) and fresh_after() is not None):
-                return self._after_error(error)
+                return self._wait_or_raise(error)
             # It just tries to connect. If the daemon has a real problem, that attempt reports it.
             return self._attach_to_current_job(hello)
         if answer["action"] == "refuse":
@@ -147,13 +147,13 @@ class RunRequest:
             raise (Refused if self._is_plain else RunRefused)(answer["reason"])
         if answer["action"] == "wait":
             self._fetch_if_missed(answer, hello)
-            return Location(answer["reason"])
+            return Location(reason=answer["reason"])
         if self._is_plain:
             return self._attach_to_current_job(hello)
         # A script that belongs to no experiment yet may have to wait for a newer one.
         has_experiment = self._experiment is not None or bool(self._declared.followed)
         if not has_experiment and (reason := why_await_next_experiment(answer)):
-            return Location(reason)
+            return Location(reason=reason)
         return Location(
             run=answer["run"], experiment=answer["experiment"], is_finished=answer["is_finished"]
         )
@@ -193,11 +193,11 @@ class RunRequest:
             self._fitter.submit(answer["job"], replaces=answer["run"], uncorrected=uncorrected)
         except ControlError as error:
             if error.exit_code in (UNREACHABLE, TIMED_OUT):
-                return self._after_error(error)
+                return self._wait_or_raise(error)
             # If the current run has changed, the error only means that another job came first.
             if self._ask()["run"] == answer["run"]:
                 raise Refused(f"{self} cannot begin: {error}") from None
-        return Location(f"{self} begins")
+        return Location(reason=f"{self} begins")
 
     def _confirm_credentials(self) -> None:
         """Warn before a config with credentials is sent to the members. On a terminal, also ask for
@@ -220,12 +220,12 @@ class RunRequest:
         sent = job.get("experiment", {}).get("config", {})
         return all(sent.get(key) == self._declared.values[key] for key in keys)
 
-    def _after_error(self, error: ControlError) -> Location:
+    def _wait_or_raise(self, error: ControlError) -> Location:
         """After a timeout, make the script wait. Otherwise raise NotRunning or Refused."""
         if error.exit_code == UNREACHABLE:
             raise NotRunning(f"{error}, or set GOSSIPD_ALONE=1 to train without a network")
         if error.exit_code == TIMED_OUT:
-            return Location(str(error))
+            return Location(reason=str(error))
         if is_unknown_method(error):
             raise Refused(OLD_FOR_FRESH if self._is_plain else OLD_DAEMON)
         raise Refused(str(error))
@@ -252,5 +252,5 @@ class RunRequest:
                 {"name": self._name, "max_bytes": max_bytes},
             )
         except ControlError as error:
-            self._after_error(error)  # raises, except after a timeout
+            self._wait_or_raise(error)  # raises, except after a timeout
         self._fetched_at = time.monotonic()

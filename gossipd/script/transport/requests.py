@@ -167,6 +167,6 @@ def read_request(message: Message) -> Received:
             message.get("joint"),
         )
     if (request_type := _TYPES.get(message["kind"])) is None:
-        return Received(None, model)
+        return Received(request=None, model=model)
     names = [field.name for field in fields(request_type) if field.name in message]
     return Received(request_type(**{name: message[name] for name in names}), model)
