@@ -1,7 +1,7 @@
 """Wraps Flower's NumPyClient, Client, ClientApp and client_fn in one interface, `Client`.
 
-A NumPyClient is called directly, so Flower need not be installed. A ClientApp gets the messages
-that Flower's FedAvg would send it, and Flower is imported only to build these messages.
+`Direct` calls a NumPyClient, so Flower need not be installed. The other kinds become a ClientApp,
+to which `App` sends the messages that Flower's FedAvg would send. Only then is Flower imported.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from gossipd.script.protocol import Refused
 
 Config = Mapping[str, Any]
 COUNT = "num-examples"  # the metric by which Flower's strategies weigh a message
-VALID_S = 365 * 24 * 3600.0  # a message's time to live: one year, so it never expires
+MESSAGE_TTL_S = 365 * 24 * 3600.0  # one year, so that a message never expires
 
 
 @dataclass(frozen=True)
 class Result:
     """The result of a client's `fit` or `evaluate`.
 
-    - `arrays`: the parameters after `fit`; empty after `evaluate`;
+    - `arrays`: the parameters after `fit`, as numpy arrays by name; empty after `evaluate`;
     - `count`: the number of examples that were used;
     - `metrics`: the client's metrics. After `evaluate`, they include the loss.
     """
@@ -102,8 +102,9 @@ class Request:
 
 
 class App:
-    """A `Client` that sends messages to a ClientApp. The app has either a `client_fn`, or functions
-    that handle messages.
+    """A `Client` that sends messages to a ClientApp. An app of the older style has a `client_fn`,
+    and a newer one has functions that handle messages. The two name a message's *records*
+    differently, which are Flower's containers for arrays, configs and metrics.
     """
 
     def __init__(self, app: Any, node_config: Config, run_config: Config) -> None:
@@ -111,15 +112,16 @@ class App:
 
         self._app = app
         self._has_client_fn = _has_client_fn(app)
+        # The arguments are the run's id, the node's id, the node config, the state, the run config.
         self._context = Context(0, 1, dict(node_config), RecordDict(), dict(run_config))
 
     def first(self) -> Named:
         from flwr.app import ConfigRecord, RecordDict
 
-        if not self._has_client_fn:
+        if not self._has_client_fn:  # only the older style has a message that asks for parameters
             return {}
         content = RecordDict({"getparametersins.config": ConfigRecord()})
-        return _arrays(self._ask(Request("get_parameters", content), 0))
+        return _arrays(self._ask(Request("get_parameters", content), round=0))
 
     def fit(self, arrays: Named, config: Config, round: int) -> Result:
         request = self.request("train", arrays, config, round)
@@ -149,7 +151,9 @@ class App:
     def answer_fit(
         self, request: Request, arrays: Named, round: int, *, count_key: str = COUNT
     ) -> Result:
-        """Let the app train. The result's arrays are ordered like the request's `arrays`."""
+        """Let the app train on a `request`, which a strategy may have written. The result's arrays
+        are ordered like `arrays`.
+        """
         reply = self._ask(request, round)
         new = _arrays(reply)
         if new.keys() == arrays.keys():  # a reply may list them in any order
@@ -182,7 +186,7 @@ class App:
             reply_to_message_id="",
             group_id=str(round),
             created_at=time.time(),
-            ttl=VALID_S,
+            ttl=MESSAGE_TTL_S,
             message_type=message_type,
         )
         reply = self._app(Message(content=request.content, metadata=metadata), self._context)
@@ -237,8 +241,8 @@ def _checked_triple(returned: Any, method: str, first: str) -> tuple[Any, int, M
     """Check that the client's `method` has returned (value, number of examples, metrics). `first`
     names the value in the error message.
     """
-    is_three = isinstance(returned, tuple | list) and len(returned) == 3
-    if not is_three or not isinstance(returned[2], Mapping):
+    is_triple = isinstance(returned, tuple | list) and len(returned) == 3
+    if not is_triple or not isinstance(returned[2], Mapping):
         raise Refused(
             f"{method} has to return ({first}, number of examples, dictionary of metrics)"
         )
