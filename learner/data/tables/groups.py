@@ -26,11 +26,12 @@ _WHO = (
     "donor|animal|speaker|device|machine|vehicle|case|fall|mrn|eid|pid|usubjid|pseudonym"
 )
 _ID = "id|ids|identifier|nr|nbr|no|num|number|nummer|code|key|uuid|guid|ref|hash|name"
-# These are matched with names in lower case and without separators.
+# WHO and PLACE are matched with a `plain` name: in lower case, and without separators.
+# Names that clearly mean a group column.
 WHO = re.compile(f"({_ID})?({_WHO})({_ID})?|id|uuid|recordid|medicalrecord({_ID})")
 # Places, diagnoses and items have codes that repeat too, but are no groups.
 PLACE = re.compile("zip|post|plz|city|town|county|region|district|icd|diag|concept|itemid")
-# Names of columns that number records: patient_id, Case No.
+# Names that suggest some id: "pnr_key", "Visit No.", "stayID".
 RECORD = re.compile(r"(^|[\W_])(id|ids|nr|no|uuid|key|number|nummer)\.?$|[a-z]I[Dd]$")
 # The fewest distinct ids in a column whose name matches WHO. Fewer ids cannot be split, and a
 # column "patient" with so few values probably names a kind of person.
@@ -42,6 +43,7 @@ CLOSER = 0.5
 # A range of ids is small if it has at most this many numbers for each row. One byte for each
 # number then needs no more memory than the rows' hashes.
 DENSE = 8
+# To bound the time, `_are_alike` compares only so many columns and pairs of rows.
 COMPARED_COLUMNS = 30
 COMPARED_PAIRS = 5000
 
@@ -66,7 +68,7 @@ def ids_in(cells: Cells) -> tuple[Digests, Mask]:
     ids = digests.of_numbers(numbers)
     has_id = numpy.isfinite(numbers)
     # As floats, 9100000000000003 and …04 would be one id, and so would 7.1 and 7.10. So hash the
-    # texts of such ids. 007 and 7 stay one id on purpose.
+    # texts of very long ids, and of longer forms such as 7.10. 007 and 7 stay one id on purpose.
     is_long = has_id & (abs(numbers) >= EXACT)
     is_fraction = numbers > numpy.floor(numbers)
     if is_long.any() or is_fraction.any():
@@ -96,7 +98,7 @@ def are_enough(rows: Mask, group: tuple[Digests, Mask] | None, least: int) -> bo
     ids, has_id = group
     ids_needed = least - int((rows & ~has_id).sum())
     known = ids[rows & has_id]
-    # Try the first rows first: they are usually enough.
+    # To save time, count the ids of the first rows before all. They are usually enough.
     return any(len(numpy.unique(some)) >= ids_needed for some in (known[: 100 * least], known))
 
 
@@ -130,6 +132,7 @@ def _count_ids(cells: Cells) -> tuple[int, int]:
         low = numpy.fmin.reduce(numbers)
         high = numpy.fmax.reduce(numbers)
         # In a small range, flagging each number that occurs is faster than sorting the hashes.
+        # Below EXACT, floats hold all whole numbers.
         if -EXACT < low <= high < min(EXACT, low + DENSE * len(numbers)):
             is_known = ~numpy.isnan(numbers)
             known = numbers if is_known.all() else numbers[is_known]
@@ -158,7 +161,7 @@ def _are_alike(table: Table, name: str, ids: Digests, has_id: Mask) -> bool:
     rows = rows[numpy.argsort(ids[rows], kind="stable")]
     pairs = numpy.flatnonzero(ids[rows[1:]] == ids[rows[:-1]])
     pairs = pairs[:: len(pairs) // COMPARED_PAIRS + 1]
-    if len(pairs) < MIN_OTHERS:
+    if len(pairs) < MIN_OTHERS:  # too few pairs for a comparison
         return False
     first = rows[pairs]
     second = rows[pairs + 1]

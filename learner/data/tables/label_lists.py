@@ -29,7 +29,7 @@ from learner.schema import toml_value
 SEPARATOR = re.compile(r"[|;]")
 # The labels that mean that nothing was found.
 NOTHING = re.compile(r"no[ _-]?findings?|normal|healthy|negative")
-EMPTY_LISTS = ("", NONE, "nil", "-")
+EMPTY_LISTS = ("", NONE, "nil", "-")  # the cells that mean a list without labels
 # A label must have this many rows on average. With fewer, the column is free text, which must not
 # get into a job.
 ROWS_A_LABEL = 3
@@ -37,7 +37,7 @@ ROWS_A_LABEL = 3
 
 def labels_of(table: Table, name: str, others: Sequence[str], account: Account) -> list[str]:
     """Return the labels in the column `name`, together with `others`, the labels of other owners.
-    Return [] if the column does not have lists.
+    Return [] if the column does not have lists; each of its cells is then one class.
     """
     cells = table.columns[name]
     if not any(map(SEPARATOR.search, cells.texts)):
@@ -45,8 +45,8 @@ def labels_of(table: Table, name: str, others: Sequence[str], account: Account) 
     counts = _counts(cells)
     # Labels are compared without case. Each keeps its most frequent spelling.
     labels = {label.casefold(): label for label, _ in reversed(counts.most_common())}
-    # In a real list, some label occurs in different cells. In a class such as "ill; sent home",
-    # neither half does.
+    # In real lists, some label occurs in several distinct texts, as in "Mass" and "Effusion|Mass".
+    # A class that only contains a separator, such as "ill; sent home", shares no part with others.
     do_labels_recur = sum(len(_labels(text)) for text in cells.counts) > len(labels)
     if not do_labels_recur or not 2 <= len(labels) <= len(cells) / ROWS_A_LABEL:
         return []
@@ -104,6 +104,7 @@ def split_for_job(
         if here not in table.columns:
             continue
         labels = [label for label, column in columns.items() if column.listed_in == name]
+        # Each label's spelling in this table: the owner's word for it, or else the job's.
         words = {label: label for label in labels}
         words |= {
             label: word for label, word in word_pairs(own.values.get(name, {})) if label in words
@@ -148,7 +149,7 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
     """
     cells = table.columns[name].as_texts
     lists = {text: {label.casefold() for label in _labels(text)} for text in cells.texts}
-    # Texts that are neither a list nor a word for an empty list become missing values.
+    # The texts that state a row's labels, even if there are none. All others become missing values.
     stated = {text for text in lists if lists[text] or text.lower() in EMPTY_LISTS}
     # An empty cell is normally a list without labels. It is a missing value if no cell has a list,
     # or if the job has a label for an empty list, such as "No Finding".
@@ -166,6 +167,7 @@ def _split(table: Table, name: str, words: Mapping[str, str], account: Account) 
 
 def _labels(text: str) -> list[str]:
     """Split a cell's text into its labels, without the words for missing or empty values."""
+    # CERTAIN has the words that always mean a missing value, such as "not done".
     parts = [part for part in map(one_line, SEPARATOR.split(text)) if bare(part) not in CERTAIN]
     return [part for part in parts if not is_missing(part) and part.lower() not in EMPTY_LISTS]
 

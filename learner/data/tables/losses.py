@@ -75,8 +75,8 @@ def count_reading(account: Account, table: Table) -> None:
 def count_cells(account: Account, name: str, column: Column, cells: Cells, values: Numbers) -> None:
     """Add the cells of a column that got no value, or that were merged with other values."""
     has_no_value = numpy.isnan(values)
-    # Among the cells without a value, count the texts that do not plainly mean "missing". Words
-    # such as "none" count too, because they may mean "no finding".
+    # Count the *unread* cells: they got no value, although their text does not plainly mean
+    # "missing". Words such as "none" are among them, because they may mean "no finding".
     unread_texts = {
         text: count
         for text, count in (cells.only(has_no_value).counts if has_no_value.any() else {}).items()
@@ -88,6 +88,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         account.add(
             Lost.CELLS, named(most_frequent_first), name=name, count=sum(unread_texts.values())
         )
+    # An input is lost as a whole if it is empty, or if the job has no scale for it.
     if not column.predict and (has_no_value.all() or not column.spread):
         why = "empty in every row" if has_no_value.all() else NO_SCALE
         account.add(Lost.COLUMNS, why, name=name)
@@ -97,7 +98,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
     if column.kind == "category":
         _count_merged(account, name, column, cells, values)
         _count_shared_labels(account, name, cells)
-    elif column.kind in rules.SCALED:
+    elif column.kind in rules.SCALED:  # numbers and dates
         _count_limited(account, name, column, cells, values)
 
 
@@ -128,17 +129,15 @@ def _count_merged(
         differ_in_form = any(
             len(set(map(rules.folded, texts))) < len(texts) for texts in spellings.values()
         )
-        if differ_in_form and not column.exact:
+        if differ_in_form and not column.exact:  # an `exact` column keeps them apart already
             keep_apart = terminal_only(f"init {column_flag(name, 'codes')} keeps them apart")
             reason = Message(reason.text, keep_apart, page=f"{reason.text} (read as one value)")
         account.add(Lost.MERGED, reason, name=name)
 
 
 def _count_shared_labels(account: Account, name: str, cells: Cells) -> None:
-    """Add the codes that have the same value label, and so become one value. Files of statistics
-    programs have such labels.
-    """
-    if cells.coded is None:
+    """Add the codes that have the same value label, and so become one value."""
+    if cells.coded is None:  # only a column of value labels also has their codes
         return
     codes: dict[str, list[str]] = {}
     for label, code in sorted({*zip(cells, cells.coded, strict=True)}):
@@ -164,7 +163,7 @@ def _count_limited(
         account.add(Lost.MERGED, "a number after < or > is read without it", name=name, count=count)
     if column.predict:
         return
-    # Inputs are clipped on the scale that the model sees, which is logarithmic for a skewed amount.
+    # Only inputs are clipped. A skewed amount (`log_around`) is clipped after its logarithm.
     model_values = logarithms(values, column.log_around)
     max_distance = rules.LIMIT * column.spread
     is_too_low = model_values < column.typical - max_distance
@@ -209,7 +208,8 @@ def unread_class(name: str, column: Column, cells: Cells, values: Numbers) -> It
 
 
 def _as_missing(lead: str, name: str, words: list[str]) -> tuple[Remedy, Remedy]:
-    """Return the leader's and another owner's remedy that declare words to be missing values."""
+    """Return the leader's and another owner's remedy that declare `words` to be missing values.
+    Both begin with the text `lead`."""
     flag = f"{lead}, add --missing {shell.quote(name + '=' + ','.join(words))}"
     setting = f"{lead}, write under [data.missing]: {toml_value(name)} = {toml_value(words)}"
     page = f"{lead}, {AS_MISSING}"
@@ -254,7 +254,7 @@ def count_rows(
             account.add(Lost.ROWS, reason, name=f"{outcome} = {value}", count=count)
         if count := int(rows.sum()) - sum(counts.values()):
             account.add(Lost.ROWS, reason, count=count)
-    # 4. Check whether one class is lost. That question makes no sense if all rows are lost.
+    # 4. Check whether one class is lost. If all rows are lost, no class is at a disadvantage.
     if dropped.all():
         return []
     return [stop for name in targets for stop in _lost_classes(name, columns, values, causes)]
@@ -295,7 +295,8 @@ def _lost_classes(
             continue
         if column.events:
             # A survival model sees only whether a row has the event or is censored. So it can do
-            # without a rare status, such as "moved away", if nearly all rows of that side stay.
+            # without a rare status, such as "moved away", if nearly all rows on its side stay. The
+            # two sides are the events and the censored rows.
             is_event = value in column.events
             same_side = [other for other in rows_by_class if (other in column.events) == is_event]
             lost_alike = sum(
@@ -325,10 +326,10 @@ def _stop_for_class(name: str, value: str, columns: Mapping[str, Column], findin
     fill = "fill these cells"
     leader_remedy = Remedy(fill, page=fill)
     other_remedy = leader_remedy
-    if time_and_status is None:
+    if time_and_status is None:  # the rows were dropped because another outcome is empty
         leader_remedy = Remedy(f"{fill}, or give one --predict", page=fill)
     elif value not in column.events:
-        # The lost rows are censored rows. Their times may be in a separate column.
+        # The lost rows are censored. Their times may be in a separate column (`censored_at`).
         finding = suffixed(finding, ". Without censored rows, all risks are too high")
         if other := columns[time_and_status[0]].censored_at:
             other_remedy = OwnSetting(

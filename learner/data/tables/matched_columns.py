@@ -45,7 +45,8 @@ def read_column(
     """Convert one column into `fitted`, and note what is wrong with it. This removes the column
     from `table`.
     """
-    # Step 1: prepare the cells.
+    # Step 1: choose the form of the cells that fits the job's column: numbers, value labels or the
+    # file's texts. Then empty the cells with words for a missing value.
     words = all_words(own.values.get(name, {}))
     conversion = Conversion(table, name, here, column, own)
     original, note = for_column(conversion.before_labels(table.columns.pop(here)), column, words)
@@ -59,9 +60,11 @@ def read_column(
     empty = missing(cells)
     fitted.values[name] = values = conversion.values(cells, empty)
     losses.count_cells(fitted.account, name, column, original, values)
-    # In a survival job, only the event's column can have an unread class; the time cannot.
+    # An outcome such as "none" was read as missing, but may be a class. This does not apply to the
+    # time of a survival job, only to its column of `events`.
     if column.predict and (column.events or not events.time_and_event(fitted.columns)):
         fitted.stops += losses.unread_class(name, column, original, values)
+    # Ask about cells such as "90+", which state an amount but are no number.
     is_measured = column.kind == "number" and column.spread and not conversion.problems
     if is_measured and (amounts := unread_amounts(original, values)):
         fitted.questions.append(Problem(name, amount_question(name, amounts), reasons.UNCLEAR))
@@ -69,7 +72,7 @@ def read_column(
     # written, and a category's values that the job does not list.
     if column.kind in rules.WRITTEN:
         fitted.texts[name] = cells.as_texts
-    if column.kind == "category":
+    if column.kind == "category":  # its `values` are indices into `column.values`
         if ((values < 0) | (values >= len(column.values))).any():
             fitted.unlisted[name] = in_jobs_words(cells, conversion.further_values())
         empty = numpy.isnan(values)  # `missing` counts "none", which may be one of the values
@@ -120,12 +123,13 @@ def read_time(
 ) -> dict[Message, Mask]:
     """Read the time to an event into `fitted`. Returns masks of the rows without one, by reason.
 
-    `cells` has the columns that give the time, by their names in the job: the time column, its
-    `censored_at` with the times of censored rows, and its `since` with the starts of follow-up.
+    `cells` has up to three columns, by their names in the job. One is the time column. It may name
+    two others: `censored_at` has the times of censored rows, and `since` the starts of follow-up.
     """
     name, event = events.time_and_event(fitted.columns) or ("", "")
     column = fitted.columns[name]
     without_time: dict[Message, Mask] = {}
+    # Check that the table has those other columns, and that they can be read.
     for other in filter(None, (column.censored_at, column.since)):
         if question := table.unclear.get(pairs.get(other, "")):
             fitted.problems.append(
@@ -195,7 +199,7 @@ def read_group(fitted: MatchedTable, table: Table, pairs: Mapping[str, str], own
             fitted.note(name, f"{empty} rows have no id; each counts as its own group")
         fitted.group = (name, ids, has_id) if has_id.any() else None
         return
-    if name in own.names:
+    if name in own.names:  # the owner has given a heading that the table lacks
         fitted.problems.append(absence_problem(name, own.names[name], table, pairs))
         return
     # Look for a column that may have ids: first by its heading, and then among the unused columns

@@ -75,7 +75,8 @@ def fit(
 ) -> MatchedTable:
     """Match the table with the job's columns. To save memory, this removes the table's cells.
 
-    - `is_split`: the rows will be split for training. Only then do groups matter;
+    - `is_split`: the rows are for training, and will be split into training and held-out records.
+      Only then are groups read, and stops reported;
     - `is_strict`: a stop is a problem. Otherwise it is a note, because jobs of earlier releases
       train in spite of it;
     - `can_ask`: the caller can ask the owner, so a question is a problem. Otherwise it is a note,
@@ -83,10 +84,11 @@ def fit(
     """
     own = own or OwnTable()
     fitted = MatchedTable(columns)
-    # Step 1: find each of the job's columns in the table. `headings` stays complete, while
-    # `table.columns` loses each column that has been read.
+    # Step 1: find each of the job's columns in the table. A column with lists of labels is first
+    # split into one yes/no column for each label.
     own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
+    # `headings` stays complete, while `table.columns` loses each column that has been read.
     headings = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
     # The columns that the model reads or predicts: not the group, and not those that are left out.
     wanted = {name: column for name, column in columns.items() if column.kind not in rules.UNSEEN}
@@ -95,7 +97,8 @@ def fit(
     if is_split:
         read_group(fitted, table, pairs, own)
     _note_unused_settings(fitted, table, wanted, own)
-    # Step 2: prepare the cells.
+    # Step 2: apply the owner's settings to the cells, and ask about *qualifiers*: columns that
+    # change what others mean, such as a column of units.
     for name, message in fill_checkboxes(table, columns, pairs).items():
         fitted.note(name, message)
     table.columns = as_meant(table.columns, own)
@@ -105,8 +108,8 @@ def fit(
         fitted.note("", doubt.question())
     own = without_qualifier_answers(own, list(table.columns))
     losses.count_reading(fitted.account, table)
-    # A time to an event is computed from up to three columns. Keep their cells, because step 3 may
-    # remove them from the table. `time` is '' in a job without such a time.
+    # A time to an event is computed from up to three columns (`read_time`). Keep their cells,
+    # because step 3 may remove them from the table. `time` is '' in a job without such a time.
     time = (events.time_and_event(columns) or ("",))[0]
     sources = (time, columns[time].censored_at, columns[time].since) if time else ()
     time_cells = {
@@ -139,6 +142,7 @@ def fit(
         fitted.problems.append(Problem(inputs[0], text, reasons.EMPTY))
     used = set(pairs.values())
     fitted.unused = [heading for heading in headings if heading not in used]
+    # The time's columns are used even if the job marks them as left out, so do not list them.
     present = [name for name in columns if pairs.get(name) in headings and name not in time_cells]
     _complete_account(fitted, present, rows_without_time)
     if can_ask:
@@ -210,8 +214,8 @@ def _with_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTabl
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())
         fitted.note("", f"your matching is not used: there is no {named(headings)}")
-    # A column that has changed since the matching was stored loses its stored words and factor.
-    # That is a problem, unless its heading now has the job's unit, so that it needs no factor.
+    # If a column has changed since the matching was stored, its words and its factor for converting
+    # the unit are dropped. That is a problem, unless its heading now names the job's unit.
     differences = outdated(table, own, table.codebook)
     for name, difference in differences.items():
         column = fitted.columns.get(name)
@@ -231,7 +235,7 @@ def _report_stops(fitted: MatchedTable, rows: int, *, is_strict: bool) -> None:
     notes.
     """
     stops = [(stop.column, stop.for_other_owner) for stop in fitted.stops]
-    # An emptied input is a stop only if no other input has values.
+    # Such an input is in `fitted.emptied`. It is a stop only if no other input has values.
     has_input = any(
         not fitted.columns[name].predict
         and name not in fitted.emptied

@@ -3,9 +3,9 @@
 The settings can declare codes for missing values, such as 999; the owner's words; and dates that
 are stored as a number of days. `own.names` maps the job's name of a column to its heading.
 
-A *recoding* is one entry of the owner's words: a cell, and its meaning. Most recodings translate a
-cell into one of the job's values. Those that answer a question about a qualifier (`qualifiers`)
-change other columns too: "mmol/L" in a column of units may mean "18 x mg/dL".
+A *recoding* is one entry of the owner's words (`own.values`): a cell, and its meaning. That is
+usually one of the job's values. A *qualifier* is a column of units, or a form's status. Its
+recodings, or *answers*, change other columns too: "mmol/L" may mean "18 x mg/dL".
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from learner.data.tables.files.notation import possible_dates
 from learner.job.columns import ALL_COLUMNS, DATE_NUMBERS, Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_in, word_pairs, words_from
 
+# The range of Python's dates, in days since ORIGIN, which is 2000-01-01.
 FIRST_DAY, LAST_DAY = ((day - ORIGIN).days for day in (datetime.date.min, datetime.date.max))
 # Cells that usually mean a missing value, but may also mean a finding: no complication, or a
 # negative test.
@@ -33,9 +34,7 @@ NO_FINDING = frozenset({"nil", "none", "-", "--", "–", "—"})
 
 
 def by_column(setting: Mapping[str, Any], names: Iterable[str], own: OwnTable) -> dict[str, Any]:
-    """Return a setting keyed by the table's column `names`. The owner may have keyed it by the
-    job's names or by the table's.
-    """
+    """Key a setting by the table's headings `names`. The owner may also use the job's names."""
     pairs = matched([own.names.get(key, key) for key in setting], names)
     chosen = {own.names.get(key, key): value for key, value in setting.items()}
     return {here: chosen[key] for key, here in pairs.items()}
@@ -80,10 +79,10 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
     for name, convention in by_column(own.date_numbers, columns, own).items():
         rewritten[name] = _dated(rewritten[name], convention)
     for heading, cell, meaning in qualifier_answers(list(columns), own):
-        if meaning != BOXES_UNKNOWN:
+        if meaning != BOXES_UNKNOWN:  # the answer is a unit, perhaps with a factor
             factor, unit = multiple_in(meaning) or (1.0, meaning)
             _convert_unit(rewritten, heading, cell, factor, unit)
-        else:
+        else:  # this status means an unfilled form, so its checkboxes are missing values
             rows = qualifiers.unfilled_rows(rewritten, heading, cell)
             for box in qualifiers.checkboxes_of(heading, list(columns)):
                 rewritten[box] = _emptied(rewritten[box], rows)
@@ -125,7 +124,7 @@ def _convert_unit(
     `factor`, and write the new `unit`. This changes `columns` in place.
     """
     units = columns[heading]
-    if cell == qualifiers.NO_UNIT:
+    if cell == qualifiers.NO_UNIT:  # this stands for all blank cells
         spellings = list(filter(qualifiers.is_blank, units.counts))
         rows = units.rows_with(spellings)
     else:
@@ -133,7 +132,7 @@ def _convert_unit(
         rows = rows_with_codes(units, {folded(cell)})
     for measurement in qualifiers.measurements_of(heading, list(columns)):
         columns[measurement] = _multiplied(columns[measurement], rows, factor)
-    if units.numbers is not None and (code := number(unit)) is not None:
+    if units.numbers is not None and (code := number(unit)) is not None:  # units as numeric codes
         columns[heading] = Cells(numpy.where(rows, code, units.numbers))
     else:
         columns[heading] = in_jobs_words(units, {unit: spellings})
@@ -193,7 +192,7 @@ def _emptied(cells: Cells, rows: Mask) -> Cells:
 
 
 def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cells:
-    """If the job's column has `missing_words`, empty the cells with words for a missing value.
+    """Empty the cells with words such as "not done", if the job's column sets `missing_words`.
 
     The job's values, and the owner's words for them, stay.
     """
@@ -201,8 +200,8 @@ def without_words(cells: Cells, column: Column, own_words: Iterable[str]) -> Cel
         return cells
     kept = {folded(word, exact=column.exact) for word in (*column.values, *own_words)}
     words = [text for text in cells.texts if is_missing_word(text, column.kind)]
-    # Among numbers or dates, every text without a digit counts as such a word. But a column of only
-    # "low" and "high" is not empty. There, take only the words that always mean "missing".
+    # For the kinds number and date, that has selected every text without a digit. It would empty a
+    # column of only "low" and "high". Then take only the words that always mean "missing".
     if len(words) == len(cells.texts):
         words = [text for text in words if is_missing_word(text)]
     words = [text for text in words if folded(text, exact=column.exact) not in kept]

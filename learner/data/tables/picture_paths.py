@@ -30,8 +30,8 @@ from learner.job.columns import Column
 from learner.job.data_sources import upload_with
 
 DEPTH = 2
-# With this many rows for each value on average, a predicted column has classes, even if they look
-# like file names ("alarm.wav").
+# A predicted column with this many rows for each value, on average, has classes and not files, even
+# if its values look like file names ("alarm.wav").
 MIN_ROWS_PER_CLASS = 3
 SAMPLED = 50  # the number of cells that decide whether a column names files
 # Cells without a file extension are looked up only if the heading matches one of these. Numbers are
@@ -135,8 +135,8 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     if not sampled_texts or are_classes:
         return None
     # Leave the column out if most cells name files of a type that only a user's own script can
-    # read. `file_type` is a message that describes that type. E-mail addresses only look like
-    # file names.
+    # read. `file_type` is a message that describes that type. Cells with "@" are excluded, because
+    # the end of an e-mail address may look like a file's extension.
     file_type, count = Counter(by_suffix(Path(text)) for text in sampled_texts).most_common(1)[0]
     if (
         file_type in FOR_SCRIPTS
@@ -158,7 +158,7 @@ def recognised(table: Table, name: str, *, is_predicted: bool) -> tuple[Column, 
     files = files_in(paths)
     if are_many_lost or not any(map(is_picture, files[:SAMPLED])):
         return (Column("left out"), NOT_FOUND) if have_extensions or len(files) > SAMPLED else None
-    # Masks must not be inputs. The pictures are masks if both their names and pixels suggest it.
+    # Masks must not be inputs. They show in their names, and in flat areas of a few colours.
     if masks.NAME.search(f"{name} {sampled_texts[0]}") and masks.are_flat(files):
         return Column("left out"), masks.MASKS
     # `flag` adds an input that says that the picture is missing, if some rows have none.

@@ -1,7 +1,7 @@
 """Asks an owner about cells that change what other columns mean, such as a second unit.
 
-`qualifiers` finds these columns: units, and the status of a form that may be unfilled. The answer
-recodes the cell, and `own_codes.as_meant` applies it. Until then nothing is converted.
+A *qualifier* is a column with a measurement's units, or with the status of a form of checkboxes.
+The owner answers by giving the cell a meaning in `own.values`. Until then nothing is converted.
 """
 
 from __future__ import annotations
@@ -27,10 +27,11 @@ from learner.job.columns import Column, OwnTable
 from learner.job.own_words import BOXES_UNKNOWN, OwnWords, multiple_text, word_pairs
 from learner.schema import toml_value
 
+# Remedies for which the owner must change the file.
 OTHER_COLUMN = "if the units belong to another column, change their heading to COLUMN_unit"
 NAME_COLUMN = "if the model uses these numbers, change the heading of the units to COLUMN_unit"
 NO_FACTOR = "convert these temperatures in your file, because that needs more than a factor"
-TEMPERATURES = frozenset("CFK")
+TEMPERATURES = frozenset("CFK")  # Celsius, Fahrenheit and Kelvin
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +39,7 @@ class QualifierDoubt:
     """An open question about one cell of a qualifier."""
 
     heading: str  # of the qualifier
-    cell: str  # an unexpected unit, NO_UNIT, or the status of an incomplete form
+    cell: str  # an unexpected unit, NO_UNIT for a blank one, or the status of an incomplete form
     rows: int  # the number of rows in doubt
     # The headings of the columns that the answer changes; empty if no measurement was found.
     qualified: tuple[str, ...]
@@ -85,6 +86,7 @@ class QualifierDoubt:
         return Message(finding, change, keep)
 
     def _answer(self, purpose: str, meaning: str) -> FlagAnswer:
+        """Return the remedy that gives the cell this `meaning`, as a setting and as a flag."""
         name = one_line(self.heading)
         setting = f"{toml_value(name)} = {toml_value({meaning: self.cell})}"
         flag = shell.join(["--recode", f"{name}:{self.cell}={meaning}"])
@@ -100,8 +102,8 @@ def qualifier_doubts(
 ) -> list[QualifierDoubt]:
     """Return the open questions about a job's `columns`, which are keyed by their headings.
 
-    `cells` has all columns of the table, after `own_codes.as_meant`. The job need not have the
-    qualifiers themselves."""
+    `cells` has all columns of the table, to which `own_codes.as_meant` has applied the answers so
+    far. The job need not have the qualifiers themselves."""
     used = {heading: column for heading, column in columns.items() if column.kind not in UNSEEN}
     doubts = [*_unit_doubts(cells, used, own), *_form_doubts(cells, used)]
     answers = by_column(own.values, {doubt.heading for doubt in doubts}, own)
@@ -109,8 +111,8 @@ def qualifier_doubts(
 
 
 def _is_kept(doubt: QualifierDoubt, words: OwnWords) -> bool:
-    """Whether the owner has recoded the cell to itself or to the expected unit, which says that it
-    changes nothing. Any other recoding may be mistyped, and leaves the question open.
+    """Whether the owner has confirmed the data, by giving the cell itself or the expected unit as
+    its meaning. Any other meaning may be mistyped, and leaves the question open.
     """
     meanings = {
         folded(value) for value, word in word_pairs(words) if folded(word) == folded(doubt.cell)
@@ -129,6 +131,7 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
             is_measured = numpy.zeros(len(column), numpy.bool_)
             for other in qualifiers.measurements_of(heading, headings):
                 rows = _rows_with_numbers(cells[other])
+                # A column with texts and no numbers is no measurement. An empty one may be.
                 if rows.any() or all(map(is_missing, cells[other].texts)):
                     measurements.append(other)
                     is_measured |= rows
@@ -141,8 +144,8 @@ def unit_columns(cells: Mapping[str, Cells]) -> Iterator[tuple[str, list[str], d
 def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
     """Whether a column states the units of another column."""
     if cells.numbers is not None:
-        # REDCap's raw export writes units as small codes. Require a heading such as weight_unit,
-        # because "alcohol_units" is a count, and a bare "unit" is a ward.
+        # The survey tool REDCap exports units as small integers. Require a heading such as
+        # weight_unit, because "alcohol_units" is a count, and a bare "unit" is a ward.
         is_named = re.match(".+unit(?!s)", plain(heading)) is not None
         if not is_named or not qualifiers.named_measurements(heading, headings):
             return False
@@ -157,6 +160,7 @@ def _has_units(heading: str, cells: Cells, headings: list[str]) -> bool:
         # A single letter counts only if the heading names a measurement: "A" may be a ward.
         units = [text for text in texts if is_unit(text) and (is_named or len(text) > 1)]
         return bool(units) and (is_named or 2 * len(units) >= len(texts))
+    # Without such a heading, all cells must be unmistakable units, such as mg/dL.
     return all(is_missing(text) or qualifiers.is_quotient(text) for text in cells.texts)
 
 
@@ -182,6 +186,7 @@ def _rows_with_numbers(cells: Cells) -> Mask:
 def _unit_doubts(
     cells: Mapping[str, Cells], used: Mapping[str, Column], own: OwnTable
 ) -> Iterator[QualifierDoubt]:
+    """Yield a doubt for each unit that differs from its column's expected unit."""
     for heading, measurements, units in unit_columns(cells):
         qualified = tuple(
             name for name in measurements if name in used and used[name].kind == "number"
@@ -204,6 +209,8 @@ def _unit_doubts(
 def _form_doubts(
     cells: Mapping[str, Cells], used: Mapping[str, Column]
 ) -> Iterator[QualifierDoubt]:
+    """Yield a doubt for each form that is incomplete and has no tick in some rows. REDCap exports
+    such checkboxes as "no", and that status as "Incomplete" or 0."""
     headings = list(cells)
     for status in filter(qualifiers.FORM_STATUS.fullmatch, headings):
         boxes = tuple(box for box in qualifiers.checkboxes_of(status, headings) if box in used)

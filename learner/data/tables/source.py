@@ -69,7 +69,8 @@ def by_columns(
     fitted = fit(table, wanted, own, is_strict=is_strict)
     if fitted.problems:
         raise does_not_fit(source, fitted.problems, own)
-    # The base encodes texts on demand. Pictures are encoded now, and then looked up by their paths.
+    # `of_cells` gives the base's features of a text or a picture. It encodes texts on demand.
+    # Pictures are encoded now, and then looked up by their paths.
     of_cells: CellEncoding | None = encoding
     if picture_inputs.columns_of(fitted):
         if encoding is None or data is None:
@@ -116,8 +117,8 @@ def _notes(table: Table, fitted: MatchedTable) -> tuple[Message, ...]:
 def opened(
     source: str, own: OwnTable, *, preparation: int = NEWEST, in_chunks: bool = False
 ) -> Table:
-    """Read a table, with the notation for numbers and dates from the owner's stored matching, if
-    that still applies. For the arguments, see `files.reading.read`. Raises LearnerError (data).
+    """Read a table as `files.reading.read` does. If the owner has stored a matching for it, use its
+    *notation*: the decimal mark and the order of dates. Raises LearnerError (data).
     """
     with _errors_of(source, own):
         if notation := own.matching.get("notation"):
@@ -164,8 +165,8 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     are y; the others are x, in the file's order. Raises LearnerError (data).
 
     Version 1 of the preparation reads with `_as_written`, and later ones with `_interpreted`. The
-    job's own reader is tried first, so that a run keeps its rows. If it refuses the file, the other
-    one is tried.
+    two may find different rows. So the job's own reader is tried first, and the other one only if
+    that refuses the file.
     """
     wanted = data.options.get("target", "")
     names = [wanted] if isinstance(wanted, str) else list(wanted)
@@ -176,7 +177,8 @@ def of_numbers(source: str, data: Data, own: OwnTable) -> TableSamples:
     except LearnerError:
         if is_version_1 or (table := _as_written(source, names)) is None:
             raise
-    # If classes are given only by their numbers, check that these numbers look like classes.
+    # If neither the job nor the table names the classes, the targets are class numbers. Check that
+    # they look like classes, except in version 1.
     if not data.task.has_classes or data.classes or table.classes or is_version_1:
         return table
     return replace(table, notes=table.notes + _check_class_numbers(source, names[0], table.y))

@@ -1,8 +1,8 @@
 """Detects likely mistakes in a column whose cells are all valid numbers.
 
 These are another unit, another coding of the answers, days counted from another year, and codes for
-missing values. The numbers are compared with the column's scale in the job, with its `levels` if it
-has only a few numbers, and with its `log_around` if it is a skewed amount.
+missing values. The numbers are compared with the job's column: with its scale, its `levels` (its
+usual numbers, if they are few), and its `log_around` (the median of a skewed amount, else 0).
 
 `known` is always the numbers that are not missing. A *missing code* is a number such as 999 or -9
 that stands for a missing value. An *answer code* is a small integer for an answer on a form, such
@@ -35,16 +35,16 @@ from learner.job.columns import DATE_NUMBERS, Column
 from learner.schema import toml_value
 
 # The limits of `other_unit`. The ages in a ward of old patients stay within them.
-FAR_SPREADS = 3.0
-FACTOR = 2.0
-FAR_TIMES = 5.0
-SIMILAR_TIMES = 3.0
+FAR_SPREADS = 3.0  # a median is far off if it differs by more than this many spreads,
+FACTOR = 2.0  # and also by this factor
+FAR_TIMES = 5.0  # the mean and the spread are far off if both differ by more than this factor,
+SIMILAR_TIMES = 3.0  # and their two factors agree within this one
 # The median of a skewed amount may differ from `log_around` by this factor. The aim is to catch a
 # factor of 10. But `log_around` is rounded, and may itself be off by a factor of 1.5.
 SKEWED_TIMES = 6.5
 MIN_COMPARED_ROWS = 20  # with fewer rows, only the median is compared
 ENOUGH = 100_000  # no comparison uses more rows
-LARGEST_CODE = 10  # the largest code of an answer, such as 1 = male, 2 = female
+LARGEST_CODE = 10  # the largest answer code
 # The missing codes that forms and statistics programs use for "unknown", "refused" and "does not
 # apply": 97, 98, 99, 997, 998, 999, …, and 77, 88, 777, 888, …
 _HIGH_CODES = {nines - less for nines in (99, 999, 9999, 99999, 999999) for less in (0, 1, 2)}
@@ -53,8 +53,8 @@ CODES = frozenset(
     {*_HIGH_CODES, *(-code for code in _HIGH_CODES), 999.9, -999.9, 9, 0, -1, -7, -8, -9}
 )
 MEASURED = 10  # a column with at least this many distinct numbers is a measurement
-# Ten years. Dates of one study are rarely further apart, and the closest origins in DATE_NUMBERS
-# differ by that much.
+# Ten years. Dates of one study are rarely further apart. Programs that store dates as numbers
+# (DATE_NUMBERS) count from days that differ by at least that much, such as 1960 and 1970.
 NEAR_DAYS = 3652
 # For "no date", databases write these days, or years outside REAL_DATES, such as 0001, 2999 and
 # 9999. Other future dates are real: they may be shifted for privacy, or count Buddhist years.
@@ -90,7 +90,7 @@ def other_unit(known: Numbers, column: Column) -> str:
     """Test whether the numbers probably have another unit than the job's. Return '' if they do not.
 
     Otherwise return a text for the owner with the ratio of the medians, such as ' (81 times)'. If
-    that ratio is not positive and finite, the text is ' ', which is still true in a condition.
+    that ratio is not positive and finite, return a space, so that the result is not empty.
     """
     if not len(known) or not column.spread:
         return ""
@@ -150,8 +150,8 @@ def fitting_end(known: Numbers, column: Column) -> str:
 
 
 def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
-    """Whether two sorted lists of different numbers seem to be codes of the same answers: 0 and 1
-    beside 1 and 2, or 0 to 3 beside 1 to 4."""
+    """Whether the owner's and the job's distinct numbers, both sorted, seem to be different codes
+    of the same answers: 0 and 1 beside 1 and 2, or 0 to 3 beside 1 to 4."""
     if not 2 <= len(own) == len(jobs) or [*own] == [*jobs] or not are_answers([*own, *jobs]):
         return False
     # Any two different pairs are suspicious. Longer lists must be shifted by exactly 1.
@@ -159,7 +159,7 @@ def is_other_coding(own: Sequence[float], jobs: Sequence[float]) -> bool:
 
 
 def are_answers(numbers: Sequence[float]) -> bool:
-    """Whether numbers are like the codes of answers on a form."""
+    """Whether all numbers may be answer codes."""
     return all(abs(value) <= LARGEST_CODE and value == round(value) for value in numbers)
 
 
@@ -198,8 +198,8 @@ def are_far(days: float, column: Column, spreads: float = UNUSUAL) -> bool:
 
 def missing_codes(known: Numbers, column: Column | None = None) -> dict[float, int]:
     """Return the numbers that seem to be codes and not measurements, each with its number of rows.
-    These are any repeated value far from the others (`heaps`), and the usual CODES, for which less
-    evidence is enough.
+    These are the *heaps*, which are repeated values far from the others, and the usual CODES, for
+    which less evidence is enough.
     """
     codes = heaps(known) | usual_codes(known, column)
     # A number that the job lists as an answer is no code, unless it is one of the usual CODES.
@@ -215,9 +215,9 @@ def date_codes(
     """Return the days that seem to stand for "no date", such as 1970-01-01, each with its number of
     rows.
 
-    `is_time` is true if the dates give a time to an event; the usual placeholders then count as
-    missing anyway, and are not returned. The owner has confirmed that the `explained` days are
-    real.
+    These are heaps, and `placeholder_dates`. If the dates give a time to an event (`is_time`), the
+    placeholders count as missing anyway, and are not returned. Nor are the `explained` days, which
+    the owner has confirmed as real.
     """
     dates = cells.converted(days_of)
     known = known_sample(dates)
@@ -233,7 +233,8 @@ def usual_codes(known: Numbers, column: Column | None = None) -> dict[float, int
     """Return the CODES at either end of a column that lie apart from its other numbers, or from the
     job's.
 
-    One row is enough. Stored jobs read their survival times by this rule, so it must not change.
+    A code may be in a single row. Stored jobs use this rule to find the missing values among their
+    survival times, so it must not change.
     """
     # Missing codes lie at the ends, so the smallest or the largest number must be one.
     if not len(known) or not {float(known.min()), float(known.max())} & CODES:

@@ -36,7 +36,7 @@ MIN_IDS = 10  # the fewest ids that must repeat; fewer may agree by chance
 # The most rows that an id may have, measured by `_size_at_average_row`. Larger groups are centres
 # or categories.
 MAX_ROWS_OF_ID = 50
-# A group of more rows is large. A category has a few large groups among many small ones.
+# A few values dominate, as in a category, if that measure is above this and twice the mean size.
 LARGE_GROUP = 15
 # To bound the time, only so many columns and pairs of rows are compared.
 COMPARED_COLUMNS = 60
@@ -53,10 +53,10 @@ STRANGERS = 0.75
 # A column is judged only if chance predicts this many differences among the pairs. Then finding
 # none has the probability e**-7 = 0.1 %.
 MIN_DIFFERENCES = 7
-# A column that changes less often from one id to the next is cut into blocks, such as a trial's
-# arms.
+# If a column changes fewer times along the sorted ids, it divides them into a few *blocks*, such as
+# the arms of a clinical trial.
 MIN_CHANGES = 4
-YEARS = (1800, 2100)
+YEARS = (1800, 2100)  # a column within this range has years
 # Whole numbers from this size on look like ids. Few measurements are larger, unless they are
 # rounded.
 MIN_LONG = 10_000
@@ -109,7 +109,8 @@ def unnamed_ids(table: Table, names: Iterable[str], known: Iterable[str] = ()) -
     for suspect in likeliest_first:
         name = suspect.column.name
         ranks = candidates[name]
-        # If the column is constant within several accepted ids, use the one with the fewest values.
+        # Find the accepted ids within which the column is constant. Take the one with the fewest
+        # values, which has the lowest maximum rank, and the first row of each of its values.
         enclosing = [other for other in accepted_ranks if _is_constant_within(ranks, other)]
         if enclosing:
             _, rows = numpy.unique(min(enclosing, key=numpy.max), return_index=True)
@@ -163,15 +164,15 @@ class _Comparison:
             abs(neighbour_mean - random_mean) < STRANGERS * random_mean
         )
         group_sizes = numpy.bincount(ranks[ranks >= 0])
-        # One exception: a trial may number its patients arm by arm, so that the column changes only
-        # a few times along the ids. Accept that if nearly all ids have the same number of rows,
-        # which no measurement has.
+        # One exception: if patients are numbered arm by arm, a column is in blocks. It agrees if
+        # nearly all ids have the same number of rows, which is not so for a measurement's values.
         ids_of_commonest_size = numpy.bincount(group_sizes)[2:].max()  # of two or more rows
         is_balanced = ids_of_commonest_size >= MOSTLY * len(group_sizes)
         agrees = is_judged & is_constant & (are_strangers | (is_in_blocks & is_balanced))
         if not agrees.any():
             return None
 
+        # Require one more sign: many columns agree, or the values themselves are like ids.
         cells = self._table.columns[name]
         column = Repeating(name, int(ranks.max()) + 1, int((ranks >= 0).sum()))
         agreeing = tuple(self._names[place] for place in numpy.flatnonzero(agrees))
@@ -249,7 +250,7 @@ def _ranks(cells: Cells) -> Places:
 
 
 def _names_something_else(heading: str) -> bool:
-    """Return whether a heading says that its column has places, diagnoses or measurements."""
+    """Whether a heading names places or diagnoses (PLACE), or a measurement and no id (RECORD)."""
     if PLACE.search(plain(heading)):
         return True
     is_measurement = unit_in(heading) or MEASUREMENT.search(heading.lower())

@@ -5,8 +5,8 @@
     How old are you?,Do you smoke?      a *subheading*: wording, units or ids below the header
     71,No                               the first record
 
-Stored jobs refer to their columns' names, and count their rows. So each version of the preparation
-keeps its header, and only those from SUBHEADINGS on leave subheadings out.
+A `place` here is a row's index. Stored jobs depend on their column names and rows. So each version
+of the preparation keeps its rules, and only those from SUBHEADINGS on leave subheadings out.
 """
 
 from __future__ import annotations
@@ -91,9 +91,10 @@ def find_start(rows: Sequence[Row], preparation: int) -> Start:
 
 
 def _subheadings(below: Sequence[Row], width: int) -> tuple[list[Row], Row | None]:
-    """Return the subheadings with which the rows `below` a header begin, and the next row if that
-    may be one too."""
+    """Return the subheadings at the top of the rows `below` a header. Also return the row after
+    them if it may be either a subheading or a record."""
     rows = [row for row in below[:LARGE_TABLE_ROWS] if len(row.cells) == width]
+    # In a short table, the second half is taken for records.
     first_sure_record = min(MAX_SUBHEADINGS, (len(rows) + 1) // 2)
     subheadings: list[Row] = []
     for row in below[:first_sure_record]:
@@ -127,8 +128,8 @@ def _count_contradictions(rows: Sequence[Row], place: int, first_sure_record: in
             continue
         column = _column(records, index)
         counts = Counter(_column(rows, index))
-        # The text must occur only once, because the first records of a sorted table may share a
-        # value that no later record has.
+        # The text is a new class if it occurs once, while every value of the records repeats. If it
+        # occurs more often, it may belong to the first records of a sorted table.
         is_new_class = counts[cell] == 1 and min(map(counts.__getitem__, column), default=0) > 1
         count += are_amounts(column) or is_new_class
     return count
@@ -173,6 +174,7 @@ def _with_options(names: Sequence[str], subheading: Row) -> tuple[str, ...]:
     SurveyMonkey writes the question only above its first option. So the names "Pain?", "" and the
     subheading "Head", "Back" give "Pain? Head", "Pain? Back"."""
     options = [tidy(cell) for cell in subheading.cells]
+    # A question's first option has a name, and is followed by further options without one.
     is_further = [not name and bool(option) for name, option in zip(names, options, strict=True)]
     question = ""
     full_names = []
@@ -206,15 +208,15 @@ def _preamble_length(rows: Sequence[Row], preparation: int) -> int:
     """Return the number of rows in the preamble, or 0 if there is none.
 
     There are two searches for the header. `find_header` takes the header of the largest table in
-    the rows. The simpler `_header_below_titles` skips only titles and comments. If its result
-    should stand, the lines above the header do not count as a preamble.
+    the rows. The simpler `_header_below_titles` skips only titles and comments. There is a preamble
+    only if `find_header` finds a separate table further down.
     """
     header = find_header(rows)
     if header is None or not header.place:
         return 0
     with contextlib.suppress(Unclear):
         simple_place, _ = _header_below_titles(rows, preparation)
-        # A line that begins with # stands, because stored jobs may have their names from it.
+        # Keep a header that begins with #, because stored jobs may have their names from it.
         if simple_place >= header.place or rows[simple_place].cells[0].startswith("#"):
             return 0
         if is_inside_table(rows, header.place, names_at=simple_place):
@@ -266,6 +268,7 @@ def _header_from(rows: Sequence[Row], first: int, preparation: int) -> tuple[int
         names[0] = names[0].removeprefix("#").strip()
         _check_names(names, row.begin)
         has_subheadings = preparation >= SUBHEADINGS and _subheadings(rows_below, width)[0]
+        # If a second line of names is not left out as a subheading, it would become a record.
         if not has_subheadings and _has_second_header(names, full_rows):
             raise Unclear(
                 Message(

@@ -40,11 +40,12 @@ def _encoding(start: bytes) -> str:
 
 def read(packed: Packed) -> Contents:
     """Read all records as a table. Raises Unclear, OSError."""
-    packed.check_beginning()
+    packed.check_beginning()  # refuses a compressed file that expands hugely
     columns: dict[str, list[Any]] = {}
     lines: list[int] = []  # the line number of each row so far
     for line, record in _records(packed):
         width = len(columns) + sum(key not in columns for key in record)
+        # A new key adds a cell to every row, so check the size at once.
         if width > len(columns) or not len(lines) % CHECKED_EVERY:
             _check_size(len(lines) + 1, width, packed.size_bytes)
         for key, value in record.items():
@@ -71,9 +72,7 @@ def read(packed: Packed) -> Contents:
 
 
 def _check_size(rows: int, columns: int, size_bytes: int) -> None:
-    """Raise Unclear if the table so far is too large. The file's size is no bound, because a new
-    key of a few bytes adds a cell to every row.
-    """
+    """Raise Unclear if the table so far is too large for the memory, or for a file of this size."""
     sizes.check_columns(columns)
     # `check_cells` assumes a smaller size for a cell, so scale the count.
     sizes.check_cells(rows * columns * CELL_BYTES // sizes.CELL_BYTES)
@@ -135,7 +134,7 @@ def _records(packed: Packed) -> Iterator[tuple[int, dict[str, Any]]]:
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    """Raises KeyError if a key occurs twice; `json` alone would silently keep the last value."""
+    """Build an object. Raises KeyError for a repeated key, which `json` would silently accept."""
     if len(record := dict(pairs)) < len(pairs):
         raise KeyError(Counter(key for key, _ in pairs).most_common(1)[0][0])
     return record
@@ -154,6 +153,7 @@ def _checked(record: Any, place: str) -> dict[str, Any]:
 
 
 def _cell(value: Any) -> float | str:
+    """Convert a JSON value. A boolean becomes a `Typed` text, which is not interpreted later."""
     if isinstance(value, bool):
         return Typed(str(value).lower())
     if isinstance(value, str):

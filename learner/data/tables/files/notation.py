@@ -31,8 +31,8 @@ TIME = re.compile(r"[ T]\d?\d:\d\d.*")
 # A number with something short beside it: "€ 1.234,50", "<0,1", "12,5 %", "70 kg". The groups are
 # the text before the number, the number itself (its *core*), and the text after it.
 FORMATTED = re.compile(r"([^\d.,]{0,4})(\d(?:[\d.,’' ]*\d)?)([^\d]{0,10})")
-# The group is a number's last mark. That is surely the decimal mark, unless THOUSAND matches too.
-# Examples are 1.5, 1,234.5, 0.125 and 1.2345.
+# A number with decimals, such as 1.5, 1,234.5 or 0,125. Its last mark is group 1 (a point) or group
+# 2 (a comma). That is surely the decimal mark, unless THOUSAND matches too.
 SURE = re.compile(r"(?:[\d,]*\d(\.)|[\d.]*\d(,))\d+")
 # 1.234 may be a thousand, or a fraction with three digits.
 THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
@@ -42,7 +42,7 @@ THOUSAND = re.compile(r"[1-9]\d{0,2}[.,]\d{3}")
 SPACED_NUMBER = re.compile(
     r"([^\d.,]{0,4})([1-9]\d{0,2}(?:[ \u2007\u2009]\d{3})+)([.,]\d+)?([^\d]{0,10})"
 )
-OPEN_END = re.compile(rf"[{LIMITS}]|[+–-]$")  # < 5 000, 100 000 +
+OPEN_END = re.compile(rf"[{LIMITS}]|[+–-]$")  # a range with one bound: "< 5 000", "100 000 +"
 # For each decimal mark: a number whose thousands are separated by the other mark.
 GROUPED = {
     mark: re.compile(rf"[1-9]\d{{0,2}}([{other} ’']\d{{3}})+({re.escape(mark)}\d+)?")
@@ -50,13 +50,13 @@ GROUPED = {
 }
 # Translates non-breaking spaces, and the full-width forms of ASCII in East Asian texts.
 PLAIN: dict[int, str | int] = {0xA0: " ", 0x202F: " ", **{0xFF01 + n: 0x21 + n for n in range(94)}}
-MOSTLY = 0.9  # this fraction of a column's cells must fit a format; the others are reported
+MOSTLY = 0.9
 FEW = 50  # the number of texts that are tried before a column counts as having no dates
 SHOWN_LINES = 5  # the most line numbers in a message
 
 
 class Unclear(ValueError):
-    """Data that can be read in two ways or in none. Its argument is a `Message` or a text."""
+    """The data cannot be read without the owner's help. The argument is a `Message` or a text."""
 
 
 class LeftOutNote(str):
@@ -71,8 +71,7 @@ class LeftOutNote(str):
 
 
 def tidy(text: str) -> str:
-    """Strip a cell, and normalize characters that word processors and macOS write in other ways
-    that look the same."""
+    """Strip a cell, and give one form to characters that look alike, such as accents and spaces."""
     if text.isascii():
         return text.strip()
     return unicodedata.normalize("NFC", text).translate(PLAIN).strip()
@@ -84,7 +83,7 @@ def has_spaced_number(text: str) -> bool:
 
 
 def are_bands(texts: Iterable[str]) -> bool:
-    """Return whether a column's different texts are labels such as '< 5 000' and '5 000 - 9 999'.
+    """Return whether a column's distinct texts are ranges such as '< 5 000' and '5 000 - 9 999'.
 
     They are if at most half are exact numbers. A measurement may have '< 5 000' too, as a limit of
     detection, but most of its texts are exact."""
@@ -177,7 +176,7 @@ def plain_numbers(cells: Cells, mark: str) -> Cells:
         before, core, after = parts.groups()
         if core.isdecimal():
             return text
-        if GROUPED[mark].fullmatch(core):
+        if GROUPED[mark].fullmatch(core):  # remove the separators of thousands
             core = re.sub(rf"[{'.' if mark == ',' else ','} ’']", "", core)
         if mark == "," and re.fullmatch(r"\d+,\d+", core):
             core = core.replace(",", ".")

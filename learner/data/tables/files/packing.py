@@ -44,11 +44,12 @@ CODECS = {
     "lz4": rb"\x04\x22\x4d\x18",
     "xz": rb"\xfd7zXZ\x00",
 }
-ZIP = (b"PK\x03\x04", b"PK\x05\x06")
-# Workbooks are zip archives too.
+ZIP = (b"PK\x03\x04", b"PK\x05\x06")  # the first bytes of an archive, and of an empty one
+# Workbooks are zip archives too. One of these files shows that an archive is a workbook.
 WORKBOOK_ENTRIES = {"[content_types].xml", "xl/workbook.xml", "xl/workbook.bin", "content.xml"}
-# Files in an archive that are no tables: what macOS and Excel add, and publishers' notes.
+# Files in an archive that are ignored: hidden ones, and those that macOS and Excel add.
 BESIDE = re.compile(r"(^|/)(__MACOSX/|\.[^/.]|~\$)")
+# Files in which publishers describe their data.
 ABOUT = re.compile(r"read_?me|licen[cs]e|sha\d*sums", re.IGNORECASE)
 CHUNK_BYTES = 1 << 20
 UNPACK = "unpack it, and name the table"
@@ -127,8 +128,8 @@ class Packed:
             return
         with self.path.open("rb") as file, self._unpacking(file) as unpacked:
             # A file may unpack to UNPACKED_BYTES, or to EXPANSION times its size if that is more.
-            # Treat its first UNPACKED_BYTES / EXPANSION bytes like a file of their own. Their limit
-            # is UNPACKED_BYTES, which the size 0 selects.
+            # So its first UNPACKED_BYTES / EXPANSION bytes should give at most UNPACKED_BYTES.
+            # `check_unpacked` applies that limit to a file of size 0.
             count = 0
             while file.tell() <= UNPACKED_BYTES // EXPANSION and (
                 chunk := unpacked.read(CHUNK_BYTES)
@@ -162,8 +163,8 @@ class Packed:
 
 
 class Chunks(io.RawIOBase):
-    """A file that reads from an iterator of byte strings. pyarrow's threads read ahead, so `close`
-    waits for them."""
+    """A file that reads from an iterator of byte strings. pyarrow reads ahead in other threads, so
+    a lock makes `close` wait for a read that is under way."""
 
     def __init__(self, pieces: Iterator[bytes]) -> None:
         self._pieces = pieces

@@ -1,9 +1,8 @@
 """Reads a table from a Parquet file, whole or in chunks.
 
-Reading a chunk loads all distinct texts of its row group, so a column of ids needs more memory.
-
-*Nested* fields, which have lists or structures, are left out; all others are *plain fields*. A
-duration becomes a number of days, whatever its stored unit.
+Texts are read as *dictionaries*: the distinct texts, and each row's index. A chunk loads the whole
+dictionary of its Parquet row group, so a column of ids needs more memory. *Nested* fields (lists or
+structures) are left out; all others are *plain fields*. A duration becomes a number of days.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ def opened(packed: Packed, *, is_whole: bool) -> Iterator[tuple[Any, Fields]]:
     except Unclear:
         raise
     except (ArrowException, ValueError, OSError) as error:
-        # An error of the system; pyarrow's own errors have no number.
+        # Let errors of the operating system pass. pyarrow's own errors have no `errno`.
         if getattr(error, "errno", None):
             raise
         if "DictAccumulator for Delta" in (cause := " ".join(str(error).split())):
@@ -218,6 +217,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
         if pyarrow.types.is_duration(kind):
             contents.durations.add(tidy(name))
             contents.notes.append(f"{name}: its durations are read as days")
+        # Numbers and dates need no interpreting, so they go into `typed` instead of `columns`.
         is_typed = cells.numbers is not None or pyarrow.types.is_temporal(kind)
         if is_typed:
             contents.typed[len(contents.names)] = cells
@@ -241,8 +241,8 @@ def _cells(column: Any) -> Cells:
             return Cells(numbers)
         if types.is_integer(kind):
             return of_numbers(numbers, lambda: _texts(column))
-        # 7.10 of a decimal, and 0.669 of a float32, are not what their float64 would print.
-        # From EXACT on, float64 loses digits, so such numbers are treated as codes.
+        # As float64, the decimal 7.10 and the float32 0.669 would print differently, so keep a way
+        # to get their texts. A decimal from EXACT (2**53) on loses digits, and counts as an id.
         is_long = types.is_decimal(kind) and bool((abs(numbers) >= EXACT).any())
         return Cells(numbers, are_codes=is_long, read_again=lambda: _texts(column))
     if types.is_temporal(kind) and not types.is_time(kind):

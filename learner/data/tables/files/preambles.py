@@ -48,9 +48,7 @@ class Header:
 
 
 def find_header(rows: Sequence[Row]) -> Header | None:
-    """Return the header of the largest table among rows that are not empty; None if no line fits.
-
-    If several lines of names follow each other, the first is the header."""
+    """Return the header of the largest table among rows that are not empty; None if none fits."""
     places: list[int] = []
     end = len(rows)
     for place in range(len(rows)):
@@ -87,12 +85,12 @@ def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
     if named_above != named_here:
         return named_above > named_here
     # Both name equally many. The line begins a new table if an empty line is above it, or if an
-    # earlier line has a label and a value, as in a preamble.
+    # earlier line has a name and a value, as in a preamble.
     return not _follows_gap(rows, place) and not any(map(_is_labelled, rows[:place]))
 
 
 def footer_length(rows: Sequence[Row]) -> int:
-    """Count the last rows that follow an empty line, and have only a remark or a labelled value."""
+    """Count the last rows that follow an empty line, and have a remark, or a name and a value."""
     # Go up from the last row while the rows have few filled cells. The footer begins at the highest
     # of these rows that has an empty line above it.
     length = 0
@@ -122,8 +120,8 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     # a separator may follow the last name, or the last cell of each row.
     if abs(len(row.cells) - width) > 1 or _filled(row) < PAIR or 2 * _filled(row) <= width:
         return False
-    # If the next row has no numbers either, both may be data rows of texts. Then this row must
-    # stand out from the rows above it.
+    # If the next row has no numbers either, both may be data rows of texts. Then this row must be
+    # set off by an empty or emptier line above it, and have more filled cells than all rows above.
     is_set_off = _follows_gap(rows, place) or _filled(rows[place - 1]) < _filled(row)
     if not has_numbers(rows[place + 1].cells) and not (is_set_off and _is_widest(rows, place)):
         return False
@@ -141,10 +139,10 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     if not numeric:  # without numbers, only repeated values tell a table from plain text
         has_category = any(2 * len(set(cells)) <= len(cells) for cells in columns if any(cells))
         return has_category and is_set_off and _is_widest(rows, place)
-    if not has_numbers(body[0].cells):
+    if not has_numbers(body[0].cells):  # the next row may be the header, and is tested next
         return False
-    # 3. The rows above. If they look like data rows, this row is inside a table. After an empty
-    # line, that needs all ROWS_ABOVE rows; otherwise one is enough.
+    # 3. The rows above. One data row among them shows that this row is inside a table. But an empty
+    # line above this row suggests a new table, so then all of them must be data rows.
     above = rows[max(0, place - ROWS_ABOVE) : place]
     data_rows_above = sum(_is_record(line, width, numeric) for line in above)
     return data_rows_above < (ROWS_ABOVE if _follows_gap(rows, place) else 1)
@@ -157,8 +155,8 @@ def _is_widest(rows: Sequence[Row], place: int) -> bool:
 
 
 def _first_of_names(rows: Sequence[Row], place: int) -> int:
-    """Move up from a header over lines that could be the header too, as when a line of units
-    follows the line of names.
+    """Return the place of the first of several lines of names that end at `place`. For example, a
+    line of units fits as a header, but the real names are above it.
     """
     header = rows[place]
     while not _follows_gap(rows, place):
@@ -190,7 +188,7 @@ def _is_record(row: Row, width: int, numeric: Sequence[int]) -> bool:
 
 
 def _is_labelled(row: Row) -> bool:
-    """Whether a line has a label and a value, such as 'Study:', 'Example'. A header with a colon
+    """Whether a line has a name and a value, such as 'Study:', 'Example'. A header with a colon
     after every name does not count.
     """
     cells = [cell for cell in map(tidy, row.cells) if cell]

@@ -4,8 +4,8 @@ For any CSV reader, a cell that begins with a quotation mark goes on until the n
 exports do not quote their cells, and a cell may just happen to begin with such a mark. All rows up
 to the next mark would then vanish into one cell. So a mark counts as stray if:
 - no mark closes it; or
-- the closing mark is in the middle of a cell, unless only the quoted reading gives a row of the
-  right width; or
+- the closing mark is in the middle of a cell, and either the joined row has the wrong width, or its
+  lines are equally wide; or
 - the lines between the marks look like rows: they have as many cells as the first line, and numbers
   in the same columns.
 """
@@ -29,8 +29,8 @@ SURE_NUMBERS = 3
 SURE_LINES = 5
 ALIKE = 0.8  # this fraction of those lines must have the right width; titles may be among them
 # After a stray mark, the lines that it had swallowed are read again. With many stray marks, that
-# would take quadratic time. So the number of reread lines is limited, to about MAX_AGAIN plus
-# TIMES_AGAIN times the lines read so far.
+# would take quadratic time. So the reread lines are limited to MAX_AGAIN, plus TIMES_AGAIN times
+# the lines read so far, plus the lines of one longest row at 8 characters each.
 MAX_AGAIN = 100_000
 TIMES_AGAIN = 20
 
@@ -95,7 +95,7 @@ def rows_in(
     - `longest`: after this many characters, a quotation mark counts as not closed.
     - `is_whole`: false if the lines are only the beginning of the file.
     - `above`: the number of the file's lines before these lines.
-    - `width`: the number of cells in a row; 0 if unknown.
+    - `width`: the number of cells in a row. With 0, each row is compared with the row above it.
     """
     source = _Lines(lines, longest)
     last_line = above
@@ -112,7 +112,7 @@ def rows_in(
             return
         is_stray = False
         # If the reader has run out of lines within a row, a quotation mark is still open. The rest
-        # of the file may close it. So leave this row out, unless its lines look like rows.
+        # of the file may close it, so stop here, unless the lines look like rows.
         if source.has_ended and not is_whole and not _are_rows(taken[1:], separator):
             return
         # After a stray mark, the first line is a row by itself, and the others are read again.
@@ -140,8 +140,8 @@ def _is_stray(lines: Sequence[str], cells: Sequence[str], separator: str, width:
     """Whether `lines`, which a CSV reader takes for one row with these `cells`, are really several
     rows. `width` is the number of cells in the table, or in the row above.
     """
-    # Split each line by itself. The lines look like rows if the first line is wide enough for a
-    # row, and most later lines have its width.
+    # Split each line by itself. The lines look like rows if the first is as wide as the table or as
+    # the joined row, and most later lines have its width.
     first_cells = _cells(lines[0], separator)
     is_first_a_row = len(first_cells) > 1 and len(first_cells) >= min(width, len(cells))
     later_rows = (

@@ -7,8 +7,7 @@ Rules kept here:
 - the contents of a file tell what it is, not its name;
 - a cell whose file says that it is a number or a date (`Contents.typed`) is just that;
 - other cells are rewritten in *standard form*, with decimal points and dates as 2024-03-21
-  (`notation`). A column that can be read in two ways keeps its question, and the others can be
-  used;
+  (`notation`). If a column can be read in two ways, only that column is unusable (`unclear`);
 - a table beyond the limits in `sizes` is refused before it is read;
 - empty rows, a row with sums below the table, and repeated lines of names are left out, with a
   note that names their lines.
@@ -82,7 +81,7 @@ OTHER_FILES = {
 }
 # The first cell of a row of sums, in several languages.
 SUM = re.compile(r"(grand )?(total|sum|gesamt|summe|somme|suma)s?:?", re.IGNORECASE)
-NO_NAME = Message("has no name: left out")
+NO_NAME = Message("has no name: left out")  # in `Table.unclear`, for a column without a heading
 
 
 @dataclass(slots=True)
@@ -114,7 +113,7 @@ class Table:
         return self._lines(self.rows.tolist())
 
     def copy(self) -> Table:
-        """Return a table with the same cells, for `matching.fit`, which takes its columns out."""
+        """Return a shallow copy, from which a caller may remove columns."""
         return replace(self, columns=dict(self.columns))
 
     def named_columns(self) -> dict[str, Cells]:
@@ -129,8 +128,8 @@ class Table:
         return in_lines(self._lines(rows[:SHOWN_LINES].tolist()), len(rows))
 
     def with_known_lines(self) -> tuple[Table, Places]:
-        """Return the same table with its line numbers cached, and these numbers. Use it for many
-        questions about lines: the file is then searched only once."""
+        """Return the same table with its line numbers cached, and these numbers. Otherwise each
+        call of `places` or `lines` may search the file again."""
         rows = self.rows
         lines = numpy.array(self.lines, numpy.int64)
         return replace(self, _lines=lambda some: lines[rows.searchsorted(some)].tolist()), lines
@@ -231,7 +230,8 @@ def _sheet_cell(cell: float | str | list[str]) -> float | str:
 
 def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
     """Rewrite numbers and dates in standard form, and drop what is no data. Raises Unclear."""
-    # 1. Name the columns, and select those with texts. Only texts need to be rewritten.
+    # 1. Name the columns, and select those with texts. Only texts need to be rewritten. An entry of
+    # `contents.columns` is None if all cells of that column are typed.
     index_by_name, unclear = _named(contents)
     text_columns = {
         name: column
@@ -282,6 +282,7 @@ def _to_table(contents: Contents, own: OwnTable, preparation: int) -> Table:
                 rewritten = plain_numbers(column, mark)
             if name in spaced and name not in bands:
                 rewritten = rewritten.with_texts(as_plain_number)
+        # Keep a way to get the cells as the file has them.
         read_original = column.read_again or partial(joined, column, typed)
         columns[name] = replace(joined(rewritten, typed), read_again=read_original)
     # 5. Build the table, and drop the rows that are no records.
@@ -308,7 +309,7 @@ def _drop_superfluous_rows(table: Table, contents: Contents) -> None:
     rows. A sample or a chunk of a long file may have none.
     """
     is_sample = contents.chunks is not None
-    is_chunk = contents.rows_below is not None
+    is_chunk = contents.rows_below is not None  # only a chunk counts the file's rows after it
     has_later_chunk = bool(contents.rows_below)
     is_left_out = (
         _superfluous_rows(table, has_later_chunk) if len(table) else numpy.empty(0, numpy.bool_)
@@ -403,9 +404,9 @@ def _superfluous_rows(table: Table, has_later_chunk: bool) -> Mask:
                 )
             )
             is_left_out |= repeated
-    # 3. The last remaining row, if its first cell is a word such as "Total". The end of a chunk
-    # need not be the end of the table. So if more chunks follow, the row counts as last only if a
-    # left-out row, such as an empty one, comes after it.
+    # 3. The last remaining row, if its first cell is a word such as "Total". If more chunks follow,
+    # records may follow too. The row then counts as last only if this chunk ends with a left-out
+    # row, such as an empty one.
     last_kept_row = len(is_left_out) - 1 - int(numpy.argmin(is_left_out[::-1]))
     if first_column.numbers is None and first_column.places is not None and not is_left_out.all():
         text = first_column.texts[first_column.places[last_kept_row]]

@@ -31,7 +31,7 @@ from learner.data.tables.files.codebook import Entry
 from learner.data.tables.files.notation import MOSTLY, Unclear, named, tidy
 from learner.data.tables.files.packing import Packed
 
-# The first bytes, by the names of pyreadstat's functions.
+# The first bytes of each format. pyreadstat reads the format "sav" with `read_sav`, and so on.
 FORMATS = {
     "sav": rb"\$FL[23]@",
     "dta": rb"<stata_dta>|[\x68-\x73][\x01\x02]\x01[\x00\x01]",
@@ -39,8 +39,9 @@ FORMATS = {
     "xport": rb"HEADER RECORD\*{7}LIB",
 }
 PROGRAMS = {"sav": "SPSS", "dta": "Stata", "sas7bdat": "SAS", "xport": "SAS"}
-CELL_BYTES = 32  # pyreadstat makes a Python object of each
-# The display formats of dates, each with the `origin`, `unit` and `times` for `_dates`.
+CELL_BYTES = 32  # the memory of one cell, which pyreadstat returns as a Python object
+# For each program, DATES maps the display formats of dates to the `origin`, `unit` and `times` for
+# `_dates`. SAS has formats that count seconds, and formats that count days.
 _SAS = (
     (r"DATETIME|DATEAMPM|MDYAMPM|DT(DATE|MONYY|WKDATX|YEAR|YYQC)|NLDATM[A-Z]*|EURDFDT"
      r"|([BE]|IS)8601(D[NTXZ]|LX)", ("1960-01-01", "D", 1 / 86400)),
@@ -60,13 +61,13 @@ DATES = {
     },
     "SAS": {rf"({names})[\d.]*": counted for names, counted in _SAS},
 }
-# Stata's formats for a time of day. It is converted to seconds, as in SPSS and SAS.
+# Stata's formats for a time of day. Its milliseconds are converted to seconds, as in SPSS and SAS.
 STATA_TIME = re.compile(r"%-?t[cC]([Hh]H|MM|mm|SS|[aA][mM]|[:._s])+")
 # Formats that write zeros in front of a whole number.
 PADDED = re.compile(r"(?:N|Z|%0)(\d\d?)(?:\.0?[fg]?)?")
-XPORT_RECORD = 80
-XPORT_TABLE = re.compile(rb"HEADER RECORD\*{7}MEMB")
-SHOWN_COLUMNS = 5
+XPORT_RECORD = 80  # SAS's XPORT files consist of blocks of this many bytes
+XPORT_TABLE = re.compile(rb"HEADER RECORD\*{7}MEMB")  # begins each table in such a file
+SHOWN_COLUMNS = 5  # the most columns that a note names
 
 
 def format_of(start: bytes) -> str:
@@ -117,6 +118,7 @@ def read(packed: Packed, form: str) -> Contents:
             )
             continue
         cells = _column(numpy.frombuffer(numbers).copy(), program, shown_as, dict(labels))
+        # The file states the type of these cells, so they go into `typed` instead of `columns`.
         contents.typed[len(contents.columns)] = cells
         contents.columns.append(None)
         if cells.labelled is not None:
@@ -158,8 +160,9 @@ def _column(values: Numbers, program: str, shown_as: str, labels: Mapping[float,
     codes = [*map(number_text, different.tolist())]
     legend = named([f"{code} = {word}" for code, word in zip(codes, words, strict=True) if word])
     texts = of_places((word or code for code, word in zip(codes, words, strict=True)), places)
-    # The labels become the main form if nearly all rows, and two thirds of the distinct values,
-    # have one. A scale has labels only at its ends, and an age may have one for 999.
+    # Return the labels if nearly all rows, and two thirds of the distinct values, have one. Else
+    # return the numbers: a rating may have labels only at its ends, and an age only for 999. The
+    # other form stays available, as `coded` or `labelled`.
     are_most_rows_labelled = counts[has_label].sum() >= MOSTLY * counts[is_known].sum()
     are_most_values_labelled = 2 * (is_known & ~has_label).sum() <= has_label.sum()
     if are_most_rows_labelled and are_most_values_labelled:
@@ -172,6 +175,7 @@ def _dates(values: Numbers, origin: str, unit: Any, times: float) -> Cells:
     or months later (`unit` is "D" or "M"). A number outside the calendar stays a number, and is
     later reported as an invalid date.
     """
+    # The 1e-9 keeps a rounding error from moving midnight to the day before.
     different, places = numpy.unique(numpy.floor(values * times + 1e-9), return_inverse=True)
     # Both limits are about 2,500 years. NaN is not within them.
     is_day = abs(different) < (1e6 if unit == "D" else 3e4)

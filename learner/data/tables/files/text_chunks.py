@@ -1,10 +1,10 @@
 """Reads a long text file in chunks of equal length, so that memory does not grow with the file.
 
 The file is read twice. The first reading finds the columns' types and the file's mistakes, and
-keeps a sample. Its result is a `TextFile`, whose `stride` is the distance between the sample's
-rows, and 1 if the file is short. The second reading yields the chunks. Each chunk's columns also
-list some texts of the sample, even if none of its rows has them. `notation` decides by the listed
-texts, and so interprets the numbers and dates of all chunks alike.
+keeps every `stride`-th row as a sample; a short file has the stride 1. The second reading yields
+the chunks. `notation` detects how numbers and dates are written from a column's distinct texts, and
+must decide alike for all chunks. So each chunk also lists some *shared* texts of the sample, even
+if none of its rows has them.
 
 If the sample has texts that can be read in two ways, such as 01/02/2024, one cell anywhere in the
 file may decide about all of them. Such a file is read whole.
@@ -61,8 +61,8 @@ def few_of(texts: Sequence[str]) -> Sequence[str]:
 
 
 def _chunks(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Contents]:
-    """Yield the chunks. A chunk's texts as they are in the file (`written`) are available until the
-    next chunk is read. Raises LearnerError."""
+    """Yield the chunks. A chunk's columns can be read again as texts only until the next chunk is
+    read. Raises LearnerError."""
     types = file.form.types
     count = math.ceil(file.rows / sizes.chunk_rows(len(types)))
     # Chunk k has the rows from ends[k] up to ends[k + 1]. `lines` yields each row's line number in
@@ -72,7 +72,7 @@ def _chunks(file: TextFile, shared: Sequence[Sequence[str]]) -> Iterator[Content
 
     def written(begin: int, end: int, place: int) -> Cells:
         """Read the column with the index `place` again as texts, for the rows of one chunk."""
-        # The first reading has reported the file's mistakes, so this module ignores each `Met`.
+        # A `Met` collects irregular rows. The first reading has reported them, so it is discarded.
         column = Texts(end - begin, str.strip, Met())
         for block, rows in as_written.between(begin, end):
             column.add(block.column(place).dictionary_encode(), rows)
@@ -151,8 +151,8 @@ def _blocks(file: TextFile, types: Sequence[str]) -> Generator[Any]:
         for block in blocks:
             rows_to_skip += len(block)
             yield block
-    # Read from the start with full-size blocks, and skip the rows that were yielded above. If that
-    # was all of them, the caller has stopped before this point.
+    # The caller asks for no more rows than the file has, so it gets here only after that error.
+    # Read from the start with full-size blocks, and skip the rows that were yielded above.
     with text_files.open_blocks(file.packed, file.form, kinds, Met()) as blocks:
         for block in blocks:
             if rows_to_skip < len(block):

@@ -3,8 +3,7 @@
 Theory of operation. `text_form` finds the file's form from its beginning. pyarrow then reads all
 rows with these column types. If a later cell does not fit, the file is read again with that column
 as text, and `notation` interprets it. If a cell spans several lines, a *survey* checks the whole
-file for stray quotation marks. If it finds any, pyarrow reads the rows again as `quotes` has split
-them.
+file for stray quotation marks. If it finds any, pyarrow reads a *mended* copy, with correct quotes.
 
 No line is dropped silently: each line is a row, is empty, or is named in a note or in the error. A
 *rejected* line has another width than the header, so pyarrow skips it. A *remark* is a rejected
@@ -35,11 +34,9 @@ from learner.data.tables.files.text_form import WINDOWS, Form, find_form
 from learner.errors import LearnerError
 from learner.job.reasons import UNREADABLE
 
-# The most lines that are not rows of the table, such as "Source: …" below it.
-MAX_REMARKS = 20
-# Reading stops after this many lines with a wrong number of cells.
-MAX_REJECTED = text_lines.MAX_RAGGED
-# After this many columns have turned out not to be numbers, all columns are read as text.
+MAX_REMARKS = 20  # a file with more remarks is refused
+MAX_REJECTED = text_lines.MAX_RAGGED  # reading stops after this many rejected lines
+# Each retry reads the file again. After this many, all columns are read as text.
 MAX_SURPRISES = 3
 # pyarrow's error for a cell that is not a number. The group is the column's index. With one
 # processor, pyarrow also names the row.
@@ -54,7 +51,7 @@ NO_VALUE = sorted({form for word in {*MISSING, NONE} for form in
 # A sample that gets too long is thinned by this factor. It is a prime, so that the sample is
 # unlikely to hit the same place in a repeating pattern of rows.
 THINNING = 17
-ALL = slice(None)
+ALL = slice(None)  # selects all rows of a block
 
 
 class TooManyRows(Exception):
@@ -95,8 +92,8 @@ class TextFile:
         contents.lines = self._lines
         for place, column in enumerate(columns):
             numbers = column.numbers
-            # Numbers may really be codes, such as ids: if they are too long for a float64 to hold
-            # exactly, or have leading zeros. The column's original texts can then be read again.
+            # Numbers may really be codes, such as ids, if they are too long for a float64 to hold
+            # exactly, or have leading zeros (`form.codes`).
             may_have_lost_digits = numbers is not None and numpy.fmax.reduce(numbers) >= EXACT
             read_texts = partial(written, place)
             are_codes = numbers is not None and (bool(may_have_lost_digits) or place in form.codes)
@@ -179,7 +176,7 @@ def read_through(
         notes.append("not UTF-8: read as Windows text; check its accents")
     if not len(columns[0]):
         raise Unclear("there is no row below the column names")
-    rejected = None if survey else met.rejected
+    rejected = None if survey else met.rejected  # a survey has run if rows may span lines
     return TextFile(packed, form, notes, rejected, met.rows, met.stride), columns
 
 
@@ -231,6 +228,7 @@ def open_blocks(packed: Packed, form: Form, kinds: Mapping[int, str], met: Met) 
     }  # fmt: skip
     names = [str(number) for number in range(len(form.names))]  # names may be equal or empty
     types = {names[place]: kind for place, kind in kinds.items()}
+    # A mended copy begins at the first data row, and is UTF-8 unless the file is Windows text.
     is_mended = form.has_stray_quotes
     is_utf8 = form.encoding == "utf-8-sig" or (is_mended and form.encoding != WINDOWS)
     with (
@@ -321,7 +319,7 @@ class Numbers:
 
 
 class Texts:
-    """Collects the blocks of a column of texts, each with its own dictionary."""
+    """Collects the blocks of a column of texts. Each has its own dictionary of distinct texts."""
 
     def __init__(self, expected: int, cleaned: Callable[[str], str], met: Met) -> None:
         self._cleaned = cleaned  # normalises each text
@@ -375,16 +373,17 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
     rejected = met.rejected
 
     def is_remark(text: str) -> bool:
+        """Whether a rejected text has at most one filled cell, and only a few lines."""
         filled = sum(bool(cell.strip()) for cell in text.split(form.separator))
         return filled < 2 and text.strip().count("\n") < MAX_REMARKS
 
     def lines(places: Sequence[int]) -> list[int]:
         """Return the file's line numbers for these indices into `rejected`."""
-        if survey is not None:
+        if survey is not None:  # it has listed the numbers of the rejected ("ragged") lines
             return [survey.ragged[place] for place in places if place < len(survey.ragged)]
         return text_lines.with_texts(packed, form, [rejected[place] for place in places])
 
-    # Both lists have indices into `rejected`.
+    # Indices into `rejected`: the lines that are not blank, and those of them that are no remarks.
     filled = [place for place, text in enumerate(rejected) if text.strip()]
     wrong = [place for place in filled if not is_remark(rejected[place])]
     are_few = len(filled) <= MAX_REMARKS
@@ -402,6 +401,7 @@ def _remarks(packed: Packed, form: Form, met: Met, survey: text_lines.Survey | N
             wrong = []
     if not wrong and are_few and len(rejected) < MAX_REJECTED:
         notes: list[str] = []
+        # A line whose number is not found gets 0.
         for line, place in zip_longest(lines(filled), filled, fillvalue=0):
             note = f"left out: {' '.join(rejected[place].split()):.80}"
             notes.append(LeftOutNote(f"line {line} is {note}" if line else note))

@@ -1,6 +1,6 @@
 """Detects the form of a table in a text file, so that `text_files` can read all of it.
 
-The file's beginning serves as a sample. It shows the encoding, the separator, the header
+The *sample* here is the file's beginning. It shows the encoding, the separator, the header
 (`headings`), the decimal mark, and which columns are numbers. For example:
 
     Export of ward 3        a title, which is a preamble
@@ -167,8 +167,8 @@ def _sample(packed: Packed) -> tuple[bytes, bool, int]:
         line_length = 0
         separator_counts = Counter[int]()
         # Read piece by piece, so that a line which is too long or has too many columns is refused
-        # before all of it is in memory. SAMPLE_BYTES also limits the number of lines, in case very
-        # short lines follow long ones.
+        # before all of it is in memory. A sample that has grown for long lines could meet millions
+        # of short ones, so the number SAMPLE_BYTES also serves as the limit on lines.
         while len(pieces) < wanted_pieces and lines < SAMPLE_BYTES:
             pieces.append(file.read(SAMPLE_BYTES))
             # `line_rest` continues the last line of the previous piece.
@@ -238,7 +238,7 @@ def _table_separator(text: str, is_whole: bool) -> str:
     """
     most_common = _separator(text, is_whole)
     header = find_header(_rows(text, most_common, is_whole))
-    # Accept it if it gives a header with more than two names. Lines with two cells may be a
+    # Accept it if it gives a header with more than two (PAIR) names. Lines with two cells may be a
     # preamble of names and values, and spaces also separate the words of any text.
     if header is not None and header.names > PAIR and most_common != " ":
         return most_common
@@ -302,8 +302,8 @@ def table_rows(sheet: Iterable[tuple[int, Sequence[str]]], preparation: int) -> 
     records = rows[start.first_record :]
     below = [row.begin for row in records]
     notes = list(start.notes)
-    # Leave out a footer only if the table also has a preamble. Without a preamble, such lines have
-    # always been read as rows, and stored jobs count them.
+    # Leave out a footer only if the table also has a preamble. In other tables, earlier releases
+    # read these lines as rows, and stored jobs must keep their rows.
     if start.has_preamble and (count := footer_length(records)):
         lines = in_lines(below[-count:][:SHOWN_LINES], count)
         notes.append(LeftOutNote(f"what is below the table is left out ({lines})"))
@@ -317,7 +317,7 @@ def _has_codes(cells: Iterable[str]) -> bool:
 
 
 def _shows_decimal_mark(cells: Sequence[str]) -> bool:
-    """Whether the cells themselves tell the decimal mark."""
+    """Whether the cells tell the decimal mark without a hint from the separator."""
     try:
         return bool(decimal_mark(cells, ""))
     except Unclear:

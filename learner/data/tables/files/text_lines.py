@@ -21,7 +21,7 @@ from learner.data.tables.files.quotes import Row, rows_in
 from learner.data.tables.files.text_form import MAX_BLOCK_BYTES, WINDOWS, Form
 
 MAX_RAGGED = 1000  # the most rows with a wrong number of cells that are listed
-ROWS_AT_ONCE = 1000
+ROWS_AT_ONCE = 1000  # `mended` rewrites this many rows at a time
 
 
 @dataclass(slots=True)
@@ -97,8 +97,8 @@ def of_rows(
 ) -> list[int]:
     """Return the line numbers at which these `rows` begin. Rows count from 0, and must be sorted.
 
-    `rejected` has the texts of the lines that are not rows. Pass None if rows may span several
-    lines.
+    `rejected` has the texts of the lines that pyarrow has skipped for their wrong width. Pass None
+    if rows may span several lines.
     """
     first_lines: list[int] = []
     rows_before = 0  # the rows in all earlier batches
@@ -119,8 +119,8 @@ def of_all_rows(
     if rejected is None:  # rows may span several lines, so the file must be parsed
         yield from ([row.begin] for row in _rows(packed, form) if len(row.cells) == len(form.names))
         return
-    # Each line is one row, unless it is empty or rejected. Most chunks have no such line, and need
-    # not be split.
+    # Each line is one row, unless it is empty or rejected. Most chunks of text have no such line,
+    # and need not be split.
     not_rows = {"", *rejected}
     for first, chunk in _chunks(packed, form):
         if any(f"\n{text}\n" in chunk for text in not_rows):
@@ -144,8 +144,8 @@ def with_texts(packed: Packed, form: Form, texts: Sequence[str]) -> list[int]:
 
 
 def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
-    """Yield (number of the first line, chunk of lines). In a chunk, every line has a line feed
-    before and after it, so that whole lines can be searched for.
+    """Yield (number of the first line, about CHUNK_BYTES of text). In that text, every line has a
+    line feed before and after it, so that whole lines can be searched for.
     """
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, "replace") as text:
         for _ in range(form.begin):  # skip the lines above the first data row
@@ -159,7 +159,7 @@ def _chunks(packed: Packed, form: Form) -> Iterator[tuple[int, str]]:
 
 def _rows(packed: Packed, form: Form) -> Iterator[Row]:
     """Yield the rows below the column names, without empty lines. Bytes that are invalid in the
-    encoding are kept, so that pyarrow still reports them.
+    encoding are kept, except in UTF-16, so that pyarrow still reports them in a `mended` file.
     """
     errors = "replace" if form.encoding.startswith("utf-16") else "surrogateescape"
     with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
