@@ -1,8 +1,8 @@
 """Implements `gossipd gpu`: trains small jobs on a GPU, and compares the results with the CPU's.
 
-Each check is a *trial*: a function that returns its text for the report, or raises an exception if
-it fails. The other trials then still run. The jobs use the built-in digits or random points, so the
-report has nothing of the owner's data.
+A *trial* here is one check: a function that returns its text for the report, or raises an exception
+if it fails. The other trials then still run. The jobs use the built-in digits or random points, so
+the report has nothing of the owner's data.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ JOBS: dict[str, dict[str, Any]] = {
     "bfloat16": {"training": {"precision": "bf16"}},
     "masked sums": {"privacy": {"secure_aggregation": True}},
 }
-SCRIPT = Path(__file__).with_name("gpu_script.py")
+SCRIPT = Path(__file__).with_name("gpu_script.py")  # a small training script
 # The plan is fixed, because a measured one would differ between the devices.
 SCRIPT_JOB = {"model": {"name": "script"}, "partition": {"parts": 2}, "plan": {"bits": 2}}
 
@@ -63,8 +63,8 @@ def answer(question: TryGpu) -> Checked:
         raise LearnerError("model", f"PyTorch {torch.__version__} finds no GPU that works; {CHECK}")
     trials: dict[str, Callable[[torch.device], str]]
     if question.is_brief:
-        # `gossipd gpu` asks a second time from a sandboxed process, as used for a job's own code.
-        # One job is enough to show that the GPU also works there.
+        # A job's own code runs in a sandbox, so `gossipd gpu` asks a second time in a sandboxed
+        # process. One job is enough to show that the GPU also works there.
         lines = []
         trials = {"confined code": partial(_in_laboratory, JOBS["convolutions"])}
     else:
@@ -89,6 +89,7 @@ def answer(question: TryGpu) -> Checked:
 
 
 def _machine(device: torch.device) -> list[str]:
+    """Return the report's first lines: the versions, and the GPU's name."""
     # PyTorch's backend for Apple GPUs has no `get_device_name`.
     name_of = getattr(torch.get_device_module(device), "get_device_name", None)
     return [
@@ -115,8 +116,8 @@ def _compare(on_gpu: Tensor, on_cpu: Tensor) -> str:
 
 
 def _script(device: torch.device) -> str:
-    """Train SCRIPT in each way of `gossipd local --compare`, such as alone or pooled. Its metrics
-    are the changes of some outputs, and must be close to the CPU's.
+    """Train SCRIPT in each way of `gossipd local --compare`, such as alone or pooled. As metrics,
+    it reports how training has changed some outputs. These must be close to the CPU's.
     """
     on_gpu = _ways_on(device)
     on_cpu = _ways_on(CPU)
@@ -177,7 +178,8 @@ def _private_step(device: torch.device) -> str:
     # clip / batch_size. Rescale the noise, so that 1 is expected.
     noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
     text = f"the noise has {float(noise.std()):.1%} of its size"
-    # The standard deviation of k normal values has the standard error 1 / sqrt(2k). NaN fails too.
+    # The standard deviation of k normal values has the standard error 1 / sqrt(2k). Allow 7 such
+    # errors. NaN fails too.
     if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:
         raise WrongResult(text)
     return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
@@ -197,7 +199,7 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
         # The arguments are job, source, data_dir, part, checkpoint_dir, resume and threads.
         configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
         session = Session(configure(device=str(device)), lambda working: None)
-        empty = bytearray()
+        empty = bytearray()  # the payload of a command that has none
         for number in range(1, job.training.rounds + 1):
             done, message = session.run_local(messages.RunLocal(number), empty)
             # This peer's own message stands in for a neighbour's. Both have the weight 0.5.

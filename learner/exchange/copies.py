@@ -4,8 +4,8 @@ Each peer holds its own copy and those of its neighbours, and mixes these. It se
 changes of its copy (`top_k`).
 
 Rules kept here:
-- all holders of a copy add the same changes in the same order, so their copies are equal in every
-  bit. Therefore the mean of all models stays the same;
+- a peer and its neighbours add the same changes to its copy, in the same order, and so have the
+  same bits. Therefore mixing preserves the mean of all models;
 - a neighbour sends either its whole copy, or the changes of one or more last rounds. If a round is
   repeated, its changes are not added again;
 - with `sparse`, all copies begin as the initial model, which every peer has. So a whole copy is
@@ -37,11 +37,11 @@ from learner.protocol.messages import Meet, Mix, RunLocal
 class Copies:
     """The copies of one peer, of m values each."""
 
-    needs_copy_of_model = True
+    needs_copy_of_model = True  # mixing needs the exact message, which the sent bytes do not have
 
     def __init__(self, algorithm: Algorithm) -> None:
         gossip = algorithm.settings.gossip
-        layout = algorithm.part(1)
+        layout = algorithm.part(1)  # describes the values that a round sends
         self._values = layout.values
         self._top_k = TopK(
             layout.values, exact=layout.exact, fraction=gossip.sent_fraction, wire=gossip.wire
@@ -52,7 +52,8 @@ class Copies:
         # its peer's first message.
         start = algorithm.as_message()[0] if gossip.wire == "sparse" else None
         self._start = start
-        # This peer's public copy; None if the next message must be sent whole.
+        # This peer's public copy; None if the next message must be sent whole. A `Copy` has the
+        # values, and the places of its last changes.
         self._own = None if start is None else Copy(start.clone(), NO_PLACES)
         self._last_changes = torch.empty(0)  # the last changes, int32 [words]
         self._last_round = 0  # the round of those changes
@@ -102,11 +103,13 @@ class Copies:
             else:
                 received[other.sender] = torch.full((self._values,), math.nan)
         average = self._mixer.average(command, self._own.values, received)
-        assert average.weights is not None  # `job.combinations` allows no rule without weights here
+        assert average.weights is not None  # a job with top-k has no robust rule without weights
         # Keep only the copies of the accepted senders, and of the neighbours that the daemon names.
         wanted = {*command.copies, *received}.difference(average.rejected)
         self._theirs = {peer: held for peer, held in self._theirs.items() if peer in wanted}
 
+        # `average` moves all values fully to the mean. `TopK.mix` shortens that step for the values
+        # that were not sent in this round.
         neighbours = [
             (weight, self._theirs[peer][1]) for peer, weight in average.weights.items() if weight
         ]
@@ -116,8 +119,8 @@ class Copies:
         return self._mixer.with_distance(average, self._own.values, received)
 
     def meet(self, command: Meet, payload: Received) -> Tensor:
-        """Decode two whole copies, this peer's and a neighbour's, as float32 [2, m]. Keep the
-        neighbour's copy.
+        """Decode an exchange that has taken several rounds: this peer's whole copy and a
+        neighbour's, as float32 [2, m]. Keep the neighbour's copy.
         """
         own_words, neighbour_words = map(_words, split(payload, [self._top_k.copy_bytes] * 2))
         values = torch.stack([own_words[: self._values], neighbour_words[: self._values]]).view(

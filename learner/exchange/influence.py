@@ -1,19 +1,19 @@
 """Measures whether a neighbour's model helps or harms this peer, on this peer's held-out records.
 
 A neighbour's message m has the mixing weight w. The mixed model x is compared with the same average
-without that message, which is x + w / (1 − w) · (x − m). `evidence` tests the gains of several
-rounds, which gives a *verdict* on the neighbour.
+without that message, which is x + w / (1 − w) · (x − m). A record's *gain* is how much better x
+predicts it. A statistical test of several rounds' gains gives a *verdict* on the neighbour.
 
 Rules kept here:
 - the results are for the owner of this peer, and never leave it;
-- models are compared record by record, over several rounds. The verdict "harms" needs a difference
-  that chance does not explain at any time of the run, for any neighbour (`evidence`);
+- the verdict "harms" must not come by chance. So all its tests in a run, of all neighbours, share
+  one small error rate (`evidence`);
 - in classification, models are compared by the probability of the right class. The mean loss would
   be dominated by a few records on which a model is very wrong;
 - harm must also raise the loss. A neighbour that makes an overconfident model more careful lowers
   the probability of the right class, but does no harm;
 - harm must also make no class better, as with wrong labels or pictures of another kind. A neighbour
-  with another distribution of classes makes some classes worse and others better.
+  with another distribution of classes makes some worse and others better (OTHER_CLASSES).
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Verdicts:
         )
         gains = _gains(losses_without, losses_with, latest.task)
         mean = Mean.of(gains, latest.groups)
-        margin = mean.bound(TAIL)
+        margin = mean.bound(TAIL)  # half the width of the confidence interval
         if len(pairs) < MIN_ROUNDS or not math.isfinite(mean.value + margin):
             neighbour.verdict = UNSURE
             return Judged(peer, rounds=len(pairs))
@@ -147,9 +147,9 @@ class Influence:
         """
         algorithm = self._algorithm
         can_evaluate = self._job.trains_script or len(self._rows) > 0
-        # The neighbour's model is read from the beginning of its message. So the model must be the
-        # first of the algorithm's exchanged vectors, and either the only one or sent whole.
-        # Push-sum is excluded, because removing a message needs weights that sum to 1.
+        # The neighbour's model is read from the beginning of its message, so it must be the first
+        # exchanged vector. If only parts of several vectors are sent, their values are interleaved.
+        # Push-sum (`pushes`) is excluded, because removing a message needs weights that sum to 1.
         is_single_or_whole = len(algorithm.exchanged) == 1 or algorithm.part(1).is_whole
         has_model = (
             algorithm.exchanged[0] == "model" and is_single_or_whole and not self._job.traits.pushes
@@ -184,7 +184,8 @@ class Influence:
         ranges = self._algorithm.exchanged_ranges
         if (with_it := self._evaluate()) is None:
             return None
-        # Remove the message from the trainer's model x. `model` keeps x, to restore it afterwards.
+        # Remove the message from the trainer's model x, piece by piece and in place. Meanwhile
+        # `model` holds the old x, from which it is restored.
         for place, x in edit_pieces(trainer, ranges):
             step = weight / (1 - weight) * (x - model[:, place.in_message])
             model[:, place.in_message] = x
@@ -200,7 +201,7 @@ class Influence:
         trainer = self._algorithm.trainer
         data = self._data
         rows = self._rows
-        if self._job.trains_script:
+        if self._job.trains_script:  # the trainer returns one evaluation, or none
             return next(map(self._script_losses, trainer.evaluate(data)), None)
         x = select(data.x_test, rows)
         y = data.y_test[rows]

@@ -1,8 +1,8 @@
 """Averages compressed messages if all members exchange with each other, and keep one joint model.
 
-`learner.algorithms.joint` has the formulas. All members compute the reference from the joint model,
-and compare its digest. A member that differs takes the others' joint state
-(`learner.job.agreement`). If no members agree, all send whole messages once.
+A member sends weights + remainder − reference, compressed (`learner.algorithms.joint`). The
+reference follows from the *joint state*, mainly the joint weights and a momentum. A member whose
+digest differs takes the others' state. If no members agree, all send whole messages once.
 
 Rules kept here:
 - all members add the same messages in the same order, and so get the same bits;
@@ -46,7 +46,8 @@ from learner.model.fragments import take, take_to_cpu
 from learner.protocol.channel import Buffer
 from learner.protocol.rounds import Encode, TakeJointState
 
-# The name of the remainder in the algorithm's memory, float32 [1, w].
+# The algorithm's `memory` has the tensors that last from round to round. There, START names the
+# joint weights and REMAINDER the remainder, both float32 [1, w].
 REMAINDER = "remainder"
 # The rows of `Message.bounds`. HELD is 1 for a tensor that the turn has left equal to the joint
 # model's, such as a frozen layer.
@@ -57,13 +58,14 @@ class JointModel:
     """One member's part in the joint rounds of `dpsgd` or `scaffold`."""
 
     def __init__(self, algorithm: Algorithm) -> None:
+        # Computes the reference and applies a mean, in *blocks*: short ranges within one tensor.
         self.arithmetic = joint_round_of(algorithm)
         self._algorithm = algorithm
         self._weight_count = self.arithmetic.weight_count  # w, the exchanged weights
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
         self._digested: Tensor | None = None
-        # Whether this object has put START, the joint weights, into the algorithm's memory.
+        # Whether the memory's START belongs to the joint rounds, so that `drop` must remove it.
         self._has_start = False
         self.on_model_replaced()
 
@@ -75,13 +77,14 @@ class JointModel:
     def on_model_replaced(self) -> None:
         """Forget whether there is a joint model. The next turn may offer the new model as one."""
         self._is_model_new = True  # until the first turn of this model
-        self._is_from_split = False  # see `Message`
+        # Whether the next message also has what this peer has learnt during a network split.
+        self._is_from_split = False
         # Whether other members may have the same joint weights. Only then is there a `digest`.
         self._may_be_shared = False
 
     def before_steps(self, *, is_planned: bool) -> None:
-        """Offer a new model as the joint one, unless a checkpoint has brought a joint model. Like
-        the initial model, it may be the same at all members, which their digests will show.
+        """Take a new model as the joint one, unless a checkpoint has brought one. All members may
+        have the same new model, as at the start of a run. Their digests will show that.
         """
         if is_planned and self._is_model_new:
             self._ensure_start()
@@ -139,13 +142,12 @@ class JointModel:
     def take_state(self, command: TakeJointState, data: Buffer) -> None:
         """Change to the others' joint state, between a turn and `encode`. Raises LearnerError.
 
-        A message has weights + remainder − reference, and the script's weights stay. With the new
-        reference alone, it would pull the others back to this peer's old model. So the remainder
-        cancels that pull, except for the fraction `own_share`, which keeps what this peer has
-        learnt during a split. The next message then has this turn's steps, plus
-        `own_share` · (old reference − new reference).
+        The script's weights stay. So the next message would have old reference − new reference
+        beside this turn's steps, and would pull the others back to this peer's old model. The
+        remainder cancels that pull, except for the fraction `own_share`, which keeps what this peer
+        has learnt during a network split.
 
-        After a turn alone, `dpsgd` has no old reference. The weights after the turn replace it.
+        After a turn without partners, `dpsgd` has no old reference, and uses its current weights.
         """
         state = joint_state.decode(data, weight_count=self._weight_count, digest=command.digest)
         self._ensure_start()
@@ -183,6 +185,7 @@ class JointModel:
         )
 
     def _bounds_of(self, weights: Read) -> Floats:
+        """Return LOW, HIGH and HELD of each tensor, [3, tensors]."""
         blocks = self.arithmetic.blocks
         start = self.start
         bounds = blocks.map(lambda block: kernels.bounds_of(weights(block), start[block.part]))
@@ -221,9 +224,9 @@ class JointModel:
         )
 
     def _sample_of(self, message: Message) -> Tensor:
-        """Return a sample of the sender's weights, as its message shows them."""
+        """Return a sample of the sender's weights, for the consensus distance."""
         blocks = self.arithmetic.blocks.sample(SAMPLED_VALUES // BLOCK_VALUES, BLOCK_VALUES)
-        if not isinstance(message.weights, Decoded):
+        if not isinstance(message.weights, Decoded):  # a whole message
             return torch.cat([message.weights[block.part] for block in blocks])
         reference = self.arithmetic.reference()
         parts = [reference.values(block) + message.changes.values(block) for block in blocks]
@@ -246,7 +249,8 @@ class JointModel:
 
 
 class _JointMean(Mean):
-    """The `JointMean` of messages that are all whole, or all changes of one reference."""
+    """The mean of messages that are all whole, or all changes of one reference. Its `terms` are the
+    pairs (share, message), where a share is a normalised mixing weight."""
 
     def __init__(
         self,
@@ -259,6 +263,7 @@ class _JointMean(Mean):
         super().__init__(messages, weights, me=me, code=joint.code)
         self.is_of_changes = isinstance(self.own.weights, Decoded)
         ends_split = any(message.is_from_split for _, message in self.terms)
+        # If the mean joins models that were trained apart, the momentum restarts.
         self.is_new_model = ends_split or not self.is_of_changes
         if self.is_of_changes:
             self.remainder = joint.remainder()
@@ -269,7 +274,7 @@ class _JointMean(Mean):
             self._held = (bounds[:, HELD].T > 0).tolist()  # by tensor, then by term
 
     def mix(self, block: Block, own: Floats) -> Floats:
-        """See `JointMean`. This also updates that block of the remainder."""
+        """Overwrite a block of this peer's weights `own` with the mean. Update the remainder."""
         if self.is_of_changes:
             self._add_changes(block, own)
         else:
@@ -291,7 +296,8 @@ class _JointMean(Mean):
 
         weights.fill(0)
         for (share, message), is_held in terms:
-            # This member's tensor is still `start`, without the reference's lookahead.
+            # A held tensor has no sent changes. It equals the joint weights `start`, which differ
+            # from the reference by `scaffold`'s lookahead.
             if is_held:
                 kernels.add_scaled(weights, start - reference, share)
             else:

@@ -14,7 +14,7 @@ Rules kept here:
 - the smallest tensors, such as biases and norms, get the finest step;
 - a level is decoded as level × *unit*. A tensor's unit is not its step: the sender fits it by least
   squares, so the decoded vector is never further from the true vector than zero is;
-- the change of a weight that has become zero has the level ZEROED, which decodes as minus the
+- if a weight has become zero, its change has the special level ZEROED, which decodes as minus the
   reference. So the weight becomes exactly zero at the receivers too;
 - a stream is decompressed only if it has the length that the model and the quads imply. So a forged
   message cannot make a kernel read past its end, or unpack to much more than 1.25 bytes a value.
@@ -44,6 +44,8 @@ from learner.kernels.blocks import (
 )
 from learner.kernels.loading import kernels
 
+# A *block* is a short range of one tensor. A *chunk* is a series of blocks that one thread
+# compresses together. A `Read` returns a vector's values in a block.
 Read = Callable[[Block], Floats]
 
 # A magnitude is rounded up from this fraction of a step on. A threshold above one half saves more
@@ -74,13 +76,13 @@ class Decoded:
     streams: Sequence[tuple[Bytes, Levels]]
 
     def values(self, block: Block, reference: Floats = ZEROS) -> Floats:
-        """Decode a block, or its beginning."""
+        """Decode a block, which may be cut short. `reference` has that block's reference values."""
         values = numpy.zeros(block.size, numpy.float32)
         self.add_to(values, block, 1.0, reference)
         return values
 
     def add_to(self, total: Floats, block: Block, share: float, reference: Floats = ZEROS) -> None:
-        """Add `share` times those values to `total`."""
+        """Add `share` times the block's decoded values to `total`."""
         quads, escaped = self.streams[block.index]
         unit = self.units[block.tensor]
         kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, reference, share)
@@ -105,6 +107,7 @@ class LevelCode:
             sampled = numpy.arange(count)
         else:
             sampled = numpy.sort(numpy.random.default_rng(0).integers(count, size=SAMPLE_VALUES))
+        # The tensor of each sampled value, and the sampled positions within each block.
         self._sampled_tensors = sizes.cumsum().searchsorted(sampled, "right")
         by_block = numpy.split(sampled, sampled.searchsorted(blocks.starts[1:]))
         self._sampled = [by_block[block.index] - block.part.start for block in blocks]
@@ -112,16 +115,16 @@ class LevelCode:
     def encode(
         self, read: Read, bits: float, *, weights: Read | None = None
     ) -> tuple[Coded, Decoded]:
-        """Encode a finite vector. If it is a change, the new `weights` show what is ZEROED. Also
-        return what the receivers will decode."""
+        """Encode a finite vector, and also return what the receivers will decode. For changes, pass
+        the new `weights`, which show where the level is ZEROED."""
         blocks = self._blocks
         inverse_steps = (1 / self._choose_steps(read, bits)).tolist()
         sums = numpy.empty((len(blocks.starts), 2))  # Σ level · value and Σ level²
 
         def encode_block(block: Block) -> tuple[Bytes, Levels]:
             values = read(block)
-            # ZEROED needs a zero weight beside a value that is not zero. So passing the values as
-            # the weights turns it off.
+            # The kernel writes ZEROED where the weight is zero and the value is not. Without
+            # `weights`, pass the values in their place, so that this never happens.
             levels, products, squares = kernels.quantize(
                 values, weights(block) if weights else values, inverse_steps[block.tensor], ROUND_UP
             )
@@ -134,6 +137,7 @@ class LevelCode:
             return compress(b"".join(quads)), compress(b"".join(escaped))
 
         streams = blocks.map(encode_block)
+        # The least-squares unit is Σ level · value / Σ level².
         products, squares = blocks.by_tensor(numpy.add, sums).T
         units = numpy.fmin(products / squares.clip(min=1), MAX_UNIT).astype("<f4")
         coded = Coded(units.tobytes(), in_threads(compress_chunk, blocks.chunks))
@@ -155,6 +159,7 @@ class LevelCode:
         blocks = self._blocks
 
         def survey(block: Block) -> tuple[float, float, Floats]:
+            """Return the sum and the maximum of a block's magnitudes, and its sampled values."""
             values = read(block)
             return *kernels.survey(values), values[self._sampled[block.index]]
 
@@ -195,7 +200,7 @@ def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
 
 
 def _quads_of(block: Block) -> int:
-    """Count a block's quads, which fill whole words."""
+    """Count a block's quads. Its levels are padded to a multiple of WORD_LEVELS (64 bits)."""
     return math.ceil(block.size / kernels.WORD_LEVELS) * kernels.WORD_LEVELS // 4
 
 

@@ -44,7 +44,7 @@ class Sent:
 
     @property
     def lasting(self) -> Vector:
-        """The message in a form that stays the same when `apply` changes the model.
+        """The message in a form that stays the same when the model changes.
 
         A message that is not a tensor is computed lazily from the model, and would change with it.
         `seen` then replaces it, because that is read from the encoded bytes.
@@ -79,8 +79,8 @@ class Difference:
 
 
 def as_if_current(theirs: Vector, *, mine: Vector, own: Vector, not_additive: Ranges) -> Vector:
-    """Return theirs + own − mine: a neighbour's message plus this peer's progress since its earlier
-    message `mine`. Averaging `own` with that adds w · (theirs − mine), and undoes no steps."""
+    """Return theirs + own − mine: a neighbour's message plus this peer's progress since `mine`.
+    Averaging `own` with that adds w · (theirs − mine), and so keeps that progress."""
     return WeightedSum([(1.0, Difference(own, mine, not_additive)), (1.0, theirs)])
 
 
@@ -109,7 +109,7 @@ class Mixer:
         size = self._size
         finite = [is_finite(message, size) for message in received]
         rejected = tuple(row for row, is_kept in enumerate(finite) if not is_kept)
-        if not algorithm.traits.pushes:
+        if not algorithm.traits.pushes:  # not push-sum
             own_weight += math.fsum(weights[row] for row in rejected)
         received = list(compress(received, finite))
         weights = list(compress(weights, finite))
@@ -175,8 +175,9 @@ class Mixer:
             senders = [sender for sender in senders if average.weights[sender] > 0]
         messages = [own, *(received[sender] for sender in senders)]
         algorithm = self._algorithm
-        layout = algorithm.part(1)
-        # These messages begin with the model, or with the part of it that is sent: `lead` values.
+        layout = algorithm.part(1)  # describes the values that a round sends
+        # If the algorithm only averages models, or a round sends only a part of the message, then
+        # the first `lead` values are the model's weights.
         if algorithm.only_averages or not layout.is_whole:
             return replace(average, distance=consensus_distance(messages, layout.lead))
         # From any other message, the algorithm must compute the model.
@@ -190,5 +191,6 @@ def with_step(mixed: Vector, step: Vector, weight: float = 1.0) -> Vector:
 
 
 def offered(own: Tensor, mixed: Tensor, not_additive: Ranges) -> Tensor:
-    """Build an async peer's next message, float32 [1, m]: `mixed`, but `own` in `not_additive`."""
+    """Build an async peer's next message, float32 [1, m]. It is `mixed`, except in the ranges
+    `not_additive`, where it keeps the values of `own`."""
     return replaced(mixed, not_additive, take(own, not_additive)) if not_additive else mixed

@@ -4,8 +4,7 @@ Theory of operation. A peer and all its neighbours keep a copy of that peer's we
 message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
 adds to its model the mean of all copies, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So
 what compression has left out is sent later, and the mean of all models is preserved. The rest of
-the round is as in `learner.algorithms.joint`, with the mean of the copies in place of the joint
-model.
+the round is as in `joint_model`, with the mean of the copies in place of the joint model.
 
 Rules kept here:
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
@@ -47,7 +46,9 @@ class NeighbourCopies:
     """One peer's copies, including that of its own weights."""
 
     def __init__(self, joint: JointModel) -> None:
-        self._joint = joint  # runs the rest of a round, also without a joint model
+        # Its `code` encodes and decodes messages. Its `arithmetic` cuts the weights into *blocks*,
+        # which are short ranges. Both work without a joint model.
+        self._joint = joint
         self._count = joint.arithmetic.weight_count  # k, the number of exchanged weights
         self._copies: dict[str, _Copy] = {}  # by sender
 
@@ -89,6 +90,7 @@ class NeighbourCopies:
         mean = _MeanOfCopies(messages, weights, copies, me=own.sender, code=self._joint.code)
 
         def model_of(sender: str) -> Tensor | None:
+            """Return a sender's copy, followed by its buffers, such as BatchNorm statistics."""
             buffers = mean.valid[sender].exact[: self._joint.arithmetic.algorithm.fragments.exact]
             if sender not in copies:
                 return None
@@ -115,7 +117,7 @@ class NeighbourCopies:
         """
         old_name = _name_in(arrival.form)
         name = f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
-        if not old_name:
+        if not old_name:  # a whole message
             self._copies.pop(arrival.sender, None)  # to free its memory first
             return _Copy(self._copy_of(by_block(message.whole)), name)
         if (copy := self._find(arrival.sender, old_name)) is None:
@@ -129,6 +131,7 @@ class NeighbourCopies:
         return _Copy(copy.weights, name)
 
     def _copy_of(self, read: Read) -> Floats:
+        """Collect the blocks that `read` returns in a new array."""
         weights = numpy.empty(self._count, numpy.float32)
         self._joint.arithmetic.blocks.map(
             lambda block: numpy.copyto(weights[block.part], read(block))
@@ -142,9 +145,9 @@ def _name_in(form: Form) -> str:
 
 
 class _MeanOfCopies(Mean):
-    """The `JointMean` of a peer and its neighbours. This peer's copy is the first."""
+    """The weighted mean of a peer's and its neighbours' copies. This peer's copy is the first."""
 
-    is_new_model = False
+    is_new_model = False  # so `scaffold` keeps its momentum
 
     def __init__(
         self,
@@ -163,8 +166,8 @@ class _MeanOfCopies(Mean):
         ]
 
     def mix(self, block: Block, own: Floats) -> Floats:
-        """See `JointMean`. This peer keeps what compression has not sent: how its weights differ
-        from its copy."""
+        """Return a block of the mean. Overwrite this peer's weights `own` with the mean plus what
+        is not sent yet, or with the mean alone if its message has no mixing weight."""
         models = [(share, model[block.part]) for share, model in self._models]
         mean = weighted_mean(models)
         own[:] = mean + (own - models[0][1]) if self.is_own_counted else mean

@@ -76,6 +76,7 @@ class GossipExchange:
         self._is_async = algorithm.settings.training.mode == "async"
         self._size = algorithm.message_values
         self._round = round_of(algorithm)  # takes the steps, and applies the mean to the model
+        # The four ways: `gossip` is the job's, and also encodes a plan's whole messages.
         self.gossip: PlainGossip | Copies = (
             Copies(algorithm)
             if algorithm.settings.gossip.sends_changes
@@ -91,8 +92,8 @@ class GossipExchange:
 
     @property
     def weights_before_turn(self) -> Tensor | None:
-        """With a plan: the weights after the last exchange, float32 [1, k], while this peer's newer
-        steps are not mixed yet. A joining peer must get these, or the mean would count the newer
+        """The weights after the last exchange, float32 [1, k], while a planned turn is not mixed
+        yet; otherwise None. A joining peer must get these, or the mean would count this turn's
         steps twice."""
         is_unmixed = self._unencoded is not None or self._sent is not None
         return (
@@ -121,7 +122,7 @@ class GossipExchange:
         self.joint.on_model_replaced()
 
     def serving(self, command: Message) -> AbstractContextManager[None]:
-        """Every command may see this peer's own model, as its neighbours do."""
+        """Return a context that does nothing: with gossip, every command sees this peer's model."""
         # Free the copies before the merge. A run's last message does that too, but a script may end
         # its run before that message.
         if isinstance(command, OfferMerge):
@@ -154,7 +155,8 @@ class GossipExchange:
         return self._round.snapshot(round, copy=self.gossip.needs_copy_of_model, span=turn.span)
 
     def hand_over(self, message: Vector, command: RunLocal, steps: int) -> memoryview:
-        """Return the message's bytes, unless `encode` or `apply` does that later."""
+        """Keep the message for `apply`, and return its bytes. With a plan or in an async job, they
+        are empty."""
         self._command = command
         if command.turn.is_planned:
             self._unencoded = message
@@ -193,7 +195,7 @@ class GossipExchange:
                 "job", f"round {command.round} cannot be mixed: its local work has not been done"
             )
         others = self._arrivals(command, payload)
-        if isinstance(self._algorithm.trainer, ScalesSteps):
+        if isinstance(self._algorithm.trainer, ScalesSteps):  # take over the partners' agreed value
             self._algorithm.trainer.scaling = command.scaling
         form = command.own.form
         average: Average[object]
@@ -208,7 +210,8 @@ class GossipExchange:
         else:
             average = of_gossip = self.gossip.mean(command, sent, others)
             reply = self._apply_gossip(sent, of_gossip.mean)
-        # Drop what this round has not kept up to date, and after the last round everything.
+        # Free what is now out of date. Plain gossip updates neither the joint state nor the copies,
+        # and a joint round does not update the copies. After the last round, neither is needed.
         if not isinstance(form, JointForm | CopyForm) or self._is_last:
             self.joint.drop()
         if self._is_last or not isinstance(form, CopyForm):
@@ -246,8 +249,9 @@ class GossipExchange:
         return True
 
     def _arrivals(self, command: Mix, payload: Received) -> list[Arrival]:
-        """Split the payload: first the others' messages, then this peer's earlier message for each
-        sender with the form `MinusOwnEarlier`. Raises LearnerError (layout) for a wrong length.
+        """Split the payload, which begins with the others' messages. For each of the form
+        `MinusOwnEarlier`, the earlier message of this peer that is subtracted from it follows.
+        Raises LearnerError (layout) for a wrong length.
         """
         others = command.others
         with_earlier = [other.sender for other in others if other.form == MinusOwnEarlier()]
@@ -274,6 +278,7 @@ def _completed(command: Mix, average: Average[object], reply: memoryview) -> Com
             len(command.others),
         )
     weights = average.weights or {other.sender: other.weight for other in command.others}
+    # `command.judged` names the neighbour whose effect on the model `influence` will measure.
     is_judged = command.judged in weights and command.judged not in average.rejected
     model = average.model_of(command.judged) if is_judged else None
     judged = None if model is None else WeightedMessage(model, weights[command.judged])

@@ -55,9 +55,9 @@ class Changes(msgspec.Struct, array_like=True, frozen=True):
 class Message:
     """A decoded message."""
 
-    weights: Decoded | Vector  # changes, or the weights themselves
+    weights: Decoded | Vector  # compressed changes, or the weights themselves
     exact: Floats  # the buffers and the scalars
-    tracker: Decoded | Read | None
+    tracker: Decoded | Read | None  # a whole message has a `Read`, a function that returns a block
     # In changes of the joint model, [3, tensors]: each tensor's smallest value, its largest value,
     # and 1 if the turn has left it as it was, or else 0.
     bounds: Floats | None = None
@@ -82,11 +82,11 @@ class MessageCode:
 
     def __init__(self, round: JointRound) -> None:
         algorithm = round.algorithm
-        layout = algorithm.part(1)
+        layout = algorithm.part(1)  # describes the values that a round sends
         weight_count = round.weight_count
         self._levels = LevelCode(round.blocks)  # compresses changes and trackers
-        self._round = round
-        self._own: Message | None = None  # from `encode` to `read_own`
+        self._round = round  # knows the fields, and cuts the weights into short *blocks*
+        self._own: Message | None = None  # this peer's last message, which `read_own` takes
         # Reads whole messages.
         self._wire = WireFormat("fp32", layout, seed=algorithm.settings.seed)
         self._has_trackers = MEAN_GRADIENT in algorithm.settings.message_fields
@@ -108,7 +108,8 @@ class MessageCode:
         """Encode a message with this `change` of its weights, in about `bits` bits a weight."""
         exact = self._exact_of(message)
         coded_tracker = tracker = None
-        # A run's last message needs no tracker, because no steps follow it.
+        # HAS_GRADIENT is the scalar "has a tracker". A run's last message needs no tracker, because
+        # no steps follow it.
         if (
             isinstance(self._round, JointScaffoldRound)
             and self.exact_field(exact, HAS_GRADIENT)
@@ -148,6 +149,8 @@ class MessageCode:
         return message if message and self._has_possible_scalars(message) else None
 
     def _has_possible_scalars(self, message: Message) -> bool:
+        """Whether an honest peer can have sent `scaffold`'s scalars. For example, the norm of the
+        tracker's first block must not be far above the stated norm of the whole tracker."""
         if not self._has_trackers:
             return True
         has_tracker = self.exact_field(message.exact, HAS_GRADIENT).item()
@@ -214,7 +217,7 @@ class Mean:
         """`messages` and their mixing `weights` are by sender. An invalid message is None."""
         self._code = code
         self.valid = {sender: message for sender, message in messages.items() if message}
-        self.own = self.valid[me]  # the trainer has checked its model
+        self.own = self.valid[me]  # it is valid, because the trainer has checked its model
         self.rejected = tuple(sender for sender in messages if sender not in self.valid)
         # Invalid messages get no weight. If no weight remains, this peer keeps its own message.
         row = MixingRow(
@@ -239,15 +242,15 @@ class Mean:
         self.tracker_count = len(self._trackers)
 
     def exact(self, field: Field) -> Tensor:
-        """See `JointMean`."""
+        """Return the mean of the buffers or of a scalar, float32 [1, k]."""
         return torch.from_numpy(self._code.exact_field(self._exact, field))[None]
 
     def tracker(self, block: Block) -> Floats:
-        """See `JointMean`. A message without a tracker adds nothing."""
+        """Return a block of the mean tracker. A message without a tracker adds nothing."""
         return _sum_of(self._trackers, block)
 
     def own_tracker(self, block: Block) -> Floats | None:
-        """See `JointMean`."""
+        """Return a block of this peer's tracker as it was sent; None if it has sent none."""
         return None if self.own.tracker is None else _sum_of([(1.0, self.own.tracker)], block)
 
 

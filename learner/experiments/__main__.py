@@ -20,6 +20,7 @@ RECOVER = (
     "the store's results.sqlite is damaged. To get back what can be read: sqlite3 results.sqlite"
     " .recover | sqlite3 recovered.sqlite; then give the new file the old name"
 )
+# The options of an argument that names stored runs.
 RUNS: dict[str, Any] = {
     "nargs": "+",
     "metavar": "RUN",
@@ -32,7 +33,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     input."""
     options = parser().parse_args(arguments)
     escape_output()  # experiments, stores and data may come from other people
-    # Imported here, because it loads PyTorch, and --help should not wait for it.
+    # Import the command's module only now: it loads PyTorch, and --help should not wait for that.
     module, _, function = options.act.partition(":")
     act = getattr(importlib.import_module(f"learner.experiments.commands.{module}"), function)
     try:
@@ -53,7 +54,7 @@ def parser() -> argparse.ArgumentParser:
     commands = top.add_subparsers(required=True, metavar="COMMAND")
 
     def add(name: str, help: str, act: str, *examples: str) -> argparse.ArgumentParser:
-        """`act` is MODULE:FUNCTION in learner.experiments.commands."""
+        """Add a subcommand. `act` names its function as MODULE:FUNCTION, in `commands`."""
         command: argparse.ArgumentParser = commands.add_parser(
             name, help=help, description=f"{help[0].upper()}{help[1:]}.",
             formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -151,6 +152,7 @@ def _add_drawn(add: Any) -> None:
 
 
 def _in_store(*commands: argparse.ArgumentParser) -> None:
+    """Give each command the option `--out`, which names the results store."""
     for command in commands:
         command.add_argument("--out", type=Path, default=STORE, help=f"folder; default: {STORE}")
 

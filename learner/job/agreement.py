@@ -25,10 +25,11 @@ from dataclasses import dataclass
 
 from learner.job.member_state import MemberState
 
-# For how many exchanges the next entry is refused, after a member's first, second, … entry. An
-# entry takes about as long as two turns of four owners.
+# For how many exchanges a member may not enter again, after its first, second, and any later entry.
+# With four owners, an entry takes about as long as two turns.
 REFUSED_EXCHANGES = (2, 16, 128)
-FORGIVEN_AFTER = 3  # successive exchanges as a holder; a guess
+# A member's entries are forgotten after this many successive exchanges as a holder. A guess.
+FORGIVEN_AFTER = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +51,9 @@ def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None
     """Find the agreement in the states of one exchange; None if there are no holders."""
     if agreement := _agreement_of(states):
         return agreement
-    # Two equal halves of a split network tie when they meet. Some members may have decided before
-    # they saw the other half. So each half stays apart until they name each other as partners.
+    # Two equal halves of a split network tie when they meet. But some members may not have seen the
+    # other half yet, and go on with their own. So decide again, and count a member with another
+    # digest only if it and this peer name each other as partners.
     own = states[me]
     own_half = {
         member: state
@@ -64,6 +66,7 @@ def agreement_at(me: str, states: Mapping[str, MemberState]) -> Agreement | None
 
 def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
     counts = Counter(state.reference_digest for state in states.values() if state.reference_digest)
+    # The holders' digest must be the only most frequent one, and at least two members must have it.
     largest = [digest for digest in counts if counts[digest] == max(counts.values()) > 1]
     if len(largest) != 1:
         return None
@@ -72,13 +75,13 @@ def _agreement_of(states: Mapping[str, MemberState]) -> Agreement | None:
     )
     differing = frozenset(states) - holders
     # One faulty holder must not keep a member out. So a refusal needs a majority of the holders,
-    # and a list of partners that names no holder is ignored. All other lists must name an entrant:
-    # a holder that does not mix its message would get another digest.
+    # and a holder's list of partners is ignored if it names no holder. An entrant must be in all
+    # other lists, because a holder that does not mix its message would get another digest.
     refusals = Counter(member for holder in holders for member in states[holder].refused)
     refused = frozenset(member for member in differing if 2 * refusals[member] > len(holders))
     lists = [states[holder].partners for holder in holders if states[holder].partners & holders]
     invited = frozenset.intersection(*lists) if lists else frozenset()
-    # An entrant that cannot reach all of these would differ again at once.
+    # An entrant must itself have the whole group as partners, or it would differ again at once.
     group = holders | invited
     entrants = frozenset(
         member
@@ -113,7 +116,7 @@ class History:
         """Forget this peer's own training, because the new model does not contain it."""
         self._start = _Moment(round, 0)
         self._trained = 0
-        self._mixed_at: dict[str, _Moment] = {}
+        self._mixed_at: dict[str, _Moment] = {}  # when this peer last mixed with each member
         # The members that have stayed in reach since they last mixed with this peer; None before
         # any turn.
         self._in_reach: set[str] | None = None
@@ -131,7 +134,8 @@ class History:
         in_reach: Collection[str],
         mixed: Collection[str],
     ) -> None:
-        """Count the turn that has ended with exchange `round`."""
+        """Count the turn of `trained_rounds` that has ended with exchange `round`. `in_reach` are
+        the members that this peer could reach, and `mixed` those whose messages it has mixed."""
         self._trained += trained_rounds
         self._mixed_at |= dict.fromkeys(mixed, _Moment(round, self._trained))
         always = in_reach if self._in_reach is None else self._in_reach.intersection(in_reach)

@@ -1,7 +1,7 @@
 """Works out which table columns a job's section [statistics] uses, and checks that section.
 
-The statistics are Table 1, a regression, and survival curves. All columns but the outcome are
-*inputs*, and the *compared* one defines the treatment arms. No numpy.
+The statistics are Table 1, a regression, and survival curves. An *input* is a column that is not
+predicted. The *compared* input defines the arms, and *terms* are the regression's inputs. No numpy.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from learner.schema import Problem, SchemaError, suggestion
 
 # The kinds of columns for which statistics can be computed.
 KINDS = ("number", "date", "yes/no", "category")
-MAX_TERMS = 200  # each step of a regression sends and stores MAX_TERMS² numbers
+# The most coefficients of a regression. Each of its steps sends and stores MAX_TERMS² numbers.
+MAX_TERMS = 200
 # The default time step of survival curves divides the time column's spread into at least this many
 # steps, so that the days of a long study stay distinct.
 TIME_STEPS = 500
@@ -60,8 +61,8 @@ class Analysis:
 
     @property
     def outcome(self) -> str:
-        """The outcome's column. For a time to an event, this is the column that says whether the
-        event happened.
+        """The outcome's column. A time to an event has two predicted columns. The outcome is then
+        the one with `events`, which says whether the event happened.
         """
         events = [name for name in self.predicted if self.columns[name].events]
         return events[0] if events else self.settings.outcome or self.predicted[0]
@@ -88,8 +89,8 @@ class Analysis:
 
     @property
     def allows_exact_times(self) -> bool:
-        """Whether the curves may use exact times when the owners' threshold for small cells is 1.
-        That is not so if the job asks for a longer time step than the default.
+        """Whether the curves may use unrounded times when the threshold for small cells is 1. A
+        longer time step than the default shows that the job wants its times rounded anyway.
         """
         return self.time_step <= self._default_time_step
 
@@ -129,8 +130,8 @@ class Analysis:
         return [n for n in self.inputs if n in dividing or self.columns[n].kind == "category"]
 
     def listed_values(self, name: str) -> tuple[str, ...]:
-        """Return the values that the job lists for a column. For the compared column, listed
-        numbers count as values too.
+        """Return the classes that the job lists for a column. A compared column of numbers has its
+        `levels` instead, which are its few usual numbers.
         """
         column = self.columns[name]
         if name == self.settings.compare and not column.classes:
@@ -193,7 +194,7 @@ def why_too_many_terms(job: Job) -> Message:
 def _job_mistakes(job: Job) -> Iterator[Mistake]:
     settings = job.statistics
     evaluates = job.study.evaluation != "none"
-    # Both features need totals.
+    # A study's evaluation and its statistics are both computed from totals.
     asked = {"study.evaluation": evaluates, "statistics": job.has_statistics or settings.script}
     for key in filter(asked.get, asked):
         if job.privacy.active:
@@ -205,6 +206,7 @@ def _job_mistakes(job: Job) -> Iterator[Mistake]:
     # `statistics.only` means that the job trains no model.
     if settings.only and not asked["statistics"]:
         yield "statistics.only", "leaves nothing to do", "set table_one, regression or curves"
+    # `statistics.script` means that the owners' script computes totals of its own.
     if settings.script and not job.trains_script:
         yield "statistics.script", "needs the owners' script", 'set model.name = "script"'
     if settings.script and job.has_statistics:

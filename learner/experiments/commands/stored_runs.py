@@ -66,7 +66,7 @@ def show(arguments: argparse.Namespace) -> int:
     """`gossipd lab show`: print the settings and results of some runs."""
     results = open_results(arguments)
     for run in _named_runs(arguments, results):
-        outcome = results.outcome(run.key) if run.key else None
+        outcome = results.outcome(run.key) if run.key else None  # early releases stored no key
         print(f"run {run.run} of {run.experiment}: {run.spec.label or run.spec.kind}")
         print(f"computed by {run.code or 'an earlier version'} in {run.seconds:.1f} s")
         print(f"job: {run.spec.job.to_json()}")
@@ -89,7 +89,7 @@ def show(arguments: argparse.Namespace) -> int:
 
 
 def _show_metrics(outcome: Outcome) -> None:
-    """The peers' mean figures beside those of the constant answer."""
+    """Print the peers' mean figures beside those of the constant answer."""
     rows = [
         [title_of(name), shown(name, value), shown(name, outcome.constant[name])]
         for name, value in outcome.metrics.items()
@@ -106,6 +106,7 @@ def _show_metrics(outcome: Outcome) -> None:
 
 def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
     """Print a table of the peers' measures, and then a line for each measure of the whole run."""
+    # A measure has a value for each peer, or a single value for the whole run.
     rows = [[name, *map(number, values)] for name, values in measures.items() if len(values) > 1]
     if rows:
         peers = [f"peer {k}" for k in range(max(len(row) for row in rows) - 1)]
@@ -116,7 +117,7 @@ def _show_measures(round: int, measures: dict[str, list[float]]) -> None:
 
 
 def compare(arguments: argparse.Namespace) -> int:
-    """`gossipd lab compare`: the settings that differ, and the figures."""
+    """`gossipd lab compare`: print the settings in which runs differ, and their figures."""
     runs = _named_runs(arguments, open_results(arguments))
     settings = [_flat_settings(run.spec) for run in runs]
     names = list(dict.fromkeys(name for of_run in settings for name in of_run))
@@ -156,7 +157,7 @@ def landscape(arguments: argparse.Namespace) -> int:
     from learner.experiments.report.contours import draw
 
     results = open_results(arguments)
-    run = results.find(arguments.run)[-1]
+    run = results.find(arguments.run)[-1]  # the newest, if the name matches several
     began = time.perf_counter()
     computed = drawing.compute(
         results,

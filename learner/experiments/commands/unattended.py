@@ -69,12 +69,13 @@ class CheckedFile:
 
 @dataclass(frozen=True, slots=True)
 class Summary:
-    """The table of an experiment."""
+    """An experiment's results. Each `Line` summarizes the seeds of one *point*, which is one
+    combination of the varied settings, and one *kind* of run, such as gossip or centralized."""
 
     experiment: str
     seeds: list[int]
     lines: list[Line]
-    best_of: tuple[str, ...] = ()  # the settings for which only the best value is shown
+    best_of: tuple[str, ...] = ()  # the varied settings of which only the best value is shown
 
     def as_dict(self) -> dict[str, Any]:
         """For JSON; NaN becomes null."""
@@ -139,7 +140,7 @@ def _run_all(
     stored_keys, unusable = find_stored(results, todo, keys)
     for reason, count in unusable.items():
         print(f"stored runs that are computed again: {count}, because {reason}", file=sys.stderr)
-    # The finished runs, by their index in `todo`. `missing` has (index, key) for the others.
+    # The finished runs, by their index in `todo`. `missing` has (index, new key) for the others.
     by_index = {
         index: (key, outcome)
         for index, key in enumerate(stored_keys)
@@ -150,7 +151,7 @@ def _run_all(
         partial(run_spec, todo[index], threads=options.threads, device=options.device)
         for index, _ in missing
     ]
-    # The bar counts runs, or the rounds of a single run. A script's rounds are not known yet.
+    # The bar counts runs. For a single run it counts rounds, unless a script decides their number.
     rounds = 0
     if len(missing) == 1 and (spec := todo[missing[0][0]]).script is None:
         rounds = spec.job.training.rounds
@@ -190,7 +191,7 @@ def _measure_all(
     experiment: Experiment, runs: Sequence[StoredRun], results: Results, options: Options
 ) -> None:
     """Compute the peers' measures for each wanted round that has none yet."""
-    first = -1 if experiment.measured == "last" else 0
+    first = -1 if experiment.measured == "last" else 0  # only the last snapshot, or all
     todo = [
         (run, round)
         for run in runs
@@ -260,7 +261,7 @@ def _tqdm(total: int, unit: str) -> Any:
 
 
 def shown(lines: list[Line]) -> str:
-    """The text table: the varied settings, then accuracies in percent and the other figures."""
+    """Format the lines as a table: the varied settings, accuracies in percent, other figures."""
     keys = list(dict.fromkeys(key for line in lines for key in line.point))
     head = [*(key.rpartition(".")[2] for key in keys), "kind", "accuracy", "±", "worst peer",
             "test loss", "distance", "models sent", "time"]  # fmt: skip

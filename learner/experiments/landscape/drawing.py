@@ -34,7 +34,7 @@ from learner.experiments.store.results import Results, StoredRun
 from learner.lab.run import Snapshot
 
 SIZE = 25  # grid points in each direction
-AVERAGE = "average"
+AVERAGE = "average"  # the name of the peers' average model among the `positions`
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ def compute(
     samples: int = SAMPLES,
     on_points: Callable[[int], None] = lambda count: None,
 ) -> Landscape:
-    """Compute a run's landscape of this `kind`. `on` names the data (see `Evaluator.samples`), and
+    """Compute a run's landscape of this `kind`. `on` names the data: "held-out" or "peer:K".
     `samples` is how many samples are used. `on_points(count)` is called after each batch of `count`
     new points. Raises LearnerError.
     """
@@ -70,7 +70,8 @@ def compute(
         chosen = evaluator.samples(on, samples)
         plane, variance = _plane(snapshots, kind, evaluator)
         plane = replace(plane, buffer_range=_buffer_range(snapshots, evaluator.layout.trained))
-        # The description with which `read` can rebuild the landscape without the models.
+        # The description with which `read` can rebuild the landscape without the models. `low` and
+        # `high` are the grid's corners, and "marks" is the stored name of the positions.
         about = {
             "kind": kind, "on": on, "size": size, "samples": samples, "low": plane.low,
             "high": plane.high, "marks": plane.positions, "variance": variance,
@@ -106,8 +107,8 @@ def _explore(
     known: Mapping[Point, Values],
     store: Callable[[dict[Point, Values]], None],
 ) -> dict[Point, Values]:
-    """Evaluate a plane's grid points, except the `known` points, and return all of them. `store` is
-    called with each batch of new points.
+    """Return (loss, accuracy) at a plane's grid points (i, j). `explore` chooses the points that
+    are needed, and skips the `known` ones. `store` is called with each batch of new points.
     """
 
     def evaluate(points: list[Point]) -> Mapping[Point, Values]:
@@ -191,7 +192,10 @@ def _plane(
 
 
 def _buffer_range(snapshots: list[Snapshot], trained: int) -> Tensor:
-    """The least and the largest value of each buffer in all models, float32 [2, d − trained]."""
+    """Return each buffer's least and largest value in all models, float32 [2, d − trained].
+
+    Buffers, such as BatchNorm statistics, follow the `trained` weights. The plane clamps them to
+    this range, because extrapolation could make a variance negative."""
     stages = [
         stage
         for snapshot in snapshots

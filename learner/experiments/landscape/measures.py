@@ -36,6 +36,7 @@ def measure_clients(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[floa
     """
     held_out = evaluator.samples(HELD_OUT, limit=2000)
     evaluations = evaluator.evaluate(shot.local, held_out)
+    # Samples from each client's own part of the data.
     own = [evaluator.samples(f"peer:{k}", CURVATURE_SAMPLES) for k in range(len(shot.local))]
 
     def per_client(measure: Callable[[Tensor, Samples], float]) -> list[float]:
@@ -68,8 +69,8 @@ def _by_class(evaluator: Evaluator, models: Tensor, samples: Samples) -> dict[st
 
 
 def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
-    """Compute each client's barrier before and after the exchange, and each layer's barrier before
-    it, averaged over all clients.
+    """Compute each client's barrier before and after the exchange. Also compute each layer's
+    barrier before it, for which only that layer is interpolated, as a mean over the `_pairs`.
     """
     count = len(shot.local)
     if count < 2:
@@ -87,7 +88,7 @@ def _barriers(evaluator: Evaluator, shot: Snapshot) -> dict[str, list[float]]:
 
 
 def _mean_barriers(evaluator: Evaluator, models: Tensor, samples: Samples) -> list[float]:
-    """Each client's mean barrier to the client before it and the client after it."""
+    """Return each client's mean barrier to the two clients beside it in the order of indices."""
     by_client: list[list[float]] = [[] for _ in models]
     for first, second in _pairs(len(models)):
         barrier = lines.line(evaluator, models[first], models[second], samples).barrier
@@ -151,7 +152,7 @@ def path_norm(evaluator: Evaluator, vector: Tensor) -> float:
 
 
 def sharpness(evaluator: Evaluator, vector: Tensor, samples: Samples) -> float:
-    """How far the loss rises within RADIUS, in nats, by one step of SAM."""
+    """Return how far the loss rises, in nats, after a step of length RADIUS up the gradient."""
     gradient = evaluator.gradient(vector, samples)
     step = RADIUS * gradient / gradient.norm().clamp_min(1e-12)
     return evaluator.loss(vector + step, samples) - evaluator.loss(vector, samples)

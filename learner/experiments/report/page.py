@@ -32,7 +32,9 @@ COLOURS = (
     "#1f77b4", "#ff7f0e", "#2ca02c", "#d62728", "#9467bd", "#8c564b", "#e377c2", "#7f7f7f",
     "#bcbd22", "#17becf",
 )  # fmt: skip
-TARGETS = ("accuracy", "contribution")  # the measures that the report tries to predict
+# The measures that the report tries to predict. A client's contribution is how much the loss rises
+# if its model is left out of the average.
+TARGETS = ("accuracy", "contribution")
 # The measures that may predict them, with the measures of flatness first.
 PREDICTORS = (
     "hessian_top", "hessian_trace", "sharpness", "path_norm", "update_norm", "update_cosine",
@@ -75,7 +77,8 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     elements = [_heading(name, 1), Div(text=_results_table(done), width=WIDTH)]
     if any(outcome.rounds for _, outcome in done):
         elements.append(_curves(done))
-    # Each measured run with the measures of all its rounds, and with those of its last round.
+    # `by_round` pairs each measured run with its measures, as {round: {name: the peers' values}}.
+    # `last` has only those of its last round.
     by_round = [(run, measures) for run in runs if (measures := results.measures(run.run))]
     last = [(run, list(measures.values())[-1]) for run, measures in by_round]
     elements += _split(runs[0])
@@ -94,7 +97,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
 
 
 def _repeat(code: str, command: str, file: str) -> str:
-    """HTML that says which versions computed an experiment, and how to repeat it."""
+    """Return HTML with the releases (`code`) that computed an experiment, and how to repeat it."""
     text = f"<p>Computed by {html.escape(code)}.</p>"
     if not command:
         return text
@@ -123,7 +126,8 @@ def _html_table(rows: Sequence[Sequence[str]]) -> str:
 
 
 def _results_table(done: list[tuple[Spec, Outcome]]) -> str:
-    """Return the HTML table of results, with one row for each point of the grid and each kind."""
+    """Return the HTML table of results. It has a row for each *point*, which is one combination of
+    the varied settings, and each *kind* of run, such as gossip or centralized."""
     lines = table(done)
     keys = list(dict.fromkeys(key for line in lines for key in line.point))
     head = [*keys, "kind", "accuracy, %", "± over seeds", "worst peer, %", "test loss"]
@@ -197,7 +201,7 @@ def _split(run: StoredRun) -> list[Any]:
 
 
 def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[Any]:
-    """The mean barrier between the clients' models, before and after the exchange."""
+    """Return a table of the mean barrier before and after the exchange; [] if none was measured."""
     from bokeh.models.widgets import Div
 
     groups: dict[str, list[dict[str, list[float]]]] = {}
@@ -222,7 +226,7 @@ def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[
 def _over_rounds(
     measured: list[tuple[StoredRun, dict[int, dict[str, list[float]]]]],
 ) -> list[Any]:
-    """How some measures change, if more than one round was measured."""
+    """Return a table of the CHANGING measures by round; [] unless several rounds were measured."""
     from bokeh.models.widgets import Div
 
     rounds = sorted({round for _, by_round in measured for round in by_round})
@@ -255,7 +259,7 @@ def _mean_text(values: list[float]) -> str:
 
 
 def _associations(measured: list[dict[str, list[float]]]) -> list[Any]:
-    """Whether a measure predicts a client's accuracy or contribution."""
+    """Return a table of the rank correlations between the PREDICTORS and the TARGETS, or []."""
     from bokeh.models.widgets import Div
 
     rows = [["a higher", "goes with", "rank correlation", "95 % interval", "runs", "that is"]]
@@ -285,7 +289,7 @@ def _association_row(association: Association) -> list[str]:
 
 
 def _landscape(label: str, landscape: drawing.Landscape) -> Any:
-    """Contours of equal loss that can be zoomed, with the models."""
+    """Chart the contours of equal loss, and each model's path with a dot at its end."""
     import numpy as np
     from bokeh.palettes import Viridis256
     from bokeh.plotting import figure

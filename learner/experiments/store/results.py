@@ -2,7 +2,7 @@
 
 Rules kept here:
 - a run is stored atomically, as soon as it has ended;
-- a run is identified by its key (`identity`);
+- a run has a number in the database. Its key finds it again, and names the file with its models;
 - the models of the last stored round are float32; the models of earlier rounds are bfloat16.
 """
 
@@ -34,8 +34,10 @@ from learner.lab.run import Figures, Outcome, Snapshot
 from learner.lab.scripts.script import Script
 from learner.schema import SchemaError, parse
 
-# For the columns of `runs`, see `StoredRun` and `Spec`. Settings are stored as JSON. In `peers`,
-# `loss` is the training loss. In `surfaces`, `about` is a JSON description of the plane.
+# In `runs`, settings are stored as JSON. `kind` is gossip or a baseline, `point` has the values of
+# the varied settings, `conditions` the simulated faults, and `federation` the federated baseline's
+# settings. In `rounds`, `distance` is the consensus distance. In `peers`, `loss` is the training
+# loss. In `surfaces`, `about` is a JSON description of the plane.
 SCHEMA = """
 CREATE TABLE IF NOT EXISTS runs (
     run INTEGER PRIMARY KEY, experiment TEXT, kind TEXT, point TEXT, seed INTEGER, job TEXT,
@@ -90,7 +92,7 @@ class StoredRun:
     error: str  # why it ended early; '' if it did not
     accuracy: float | None  # the peers' mean in the last round; None if there is none
     code: str  # the versions of gossipd and torch that computed it; '' if unknown
-    written: Written  # its settings exactly as they were stored
+    written: Written  # its settings exactly as they were stored, to compute its key again
 
     @property
     def job(self) -> Job:
@@ -201,7 +203,8 @@ class Results:
 
     def find(self, name: str) -> list[StoredRun]:
         """Return the run with this number, or else the runs of the experiment with this name, or
-        else the runs whose key begins with `name`. Raises LearnerError if there is none.
+        else the runs whose key begins with `name`, if that has at least 4 characters. Raises
+        LearnerError if there is none.
         """
         runs = self.runs()
         matching = [run for run in runs if name == str(run.run)]
@@ -230,7 +233,7 @@ class Results:
             database.execute(f"DELETE FROM {table} WHERE run IN ({which})", parameters)
 
     def unreadable(self) -> dict[int, str]:
-        """Runs whose settings this version does not know, by number, and why."""
+        """Return the reason for each run whose settings this version cannot read, by number."""
         with closing(self._open()) as database:
             rows = database.execute("SELECT *, NULL AS accuracy FROM runs ORDER BY run").fetchall()
         reasons = {}
@@ -242,7 +245,7 @@ class Results:
         return reasons
 
     def describe(self, experiment: str, command: str, file: str) -> None:
-        """Keep how to repeat an experiment: the command, and the text of its file."""
+        """Store how to repeat an experiment: the command, and the text of its file."""
         with closing(self._open()) as database, database:
             query = "INSERT OR REPLACE INTO experiments VALUES (?, ?, ?)"
             database.execute(query, (experiment, command, file))
@@ -274,6 +277,7 @@ class Results:
         }
         path = self._models(key)
         path.parent.mkdir(exist_ok=True)
+        # Write a temporary file and rename it, so that no reader finds half a file.
         with whole_path(path, sync="nothing") as unfinished:
             safetensors.torch.save_file({n: t.contiguous() for n, t in tensors.items()}, unfinished)
 
@@ -290,7 +294,8 @@ class Results:
         """Load the snapshot of one of the `snapshot_rounds`, with all stages as float32."""
         with self._open_models(stored) as file:
             stages = [file.get_tensor(f"{round}.{name}").float() for name in STAGES]
-        if MAPPING_HOLDS_FILE:  # on such a system, a mapped file could not be replaced or deleted
+        # The tensors may map the file. On Windows, it could then not be replaced or deleted.
+        if MAPPING_HOLDS_FILE:
             stages = [models.clone() for models in stages]
         return Snapshot(round, *stages)
 
@@ -383,6 +388,7 @@ def _insert(database: sqlite3.Connection, table: str, values: dict[str, Any]) ->
 
 
 def _figures(database: sqlite3.Connection, run: int) -> list[Figures]:
+    """Load the metrics of each of a run's rounds."""
     figures = []
     rounds = database.execute("SELECT * FROM rounds WHERE run = ? ORDER BY round", (run,))
     for row in rounds.fetchall():
