@@ -119,8 +119,8 @@ def _script(device: torch.device) -> str:
     """Train SCRIPT in each way of `gossipd local --compare`, such as alone or pooled. As metrics,
     it reports how training has changed some outputs. These must be close to the CPU's.
     """
-    on_gpu = _ways_on(device)
-    on_cpu = _ways_on(CPU)
+    on_gpu = _results_by_way(device)
+    on_cpu = _results_by_way(CPU)
     lines = [
         f"{on_gpu['gossipd'].algorithm}, compressed to {on_gpu['gossipd'].plan['bits']:g} bits"
     ]
@@ -135,7 +135,7 @@ def _script(device: torch.device) -> str:
     return "\n".join(lines)
 
 
-def _ways_on(device: torch.device) -> dict[str, Result]:
+def _results_by_way(device: torch.device) -> dict[str, Result]:
     with tempfile.TemporaryDirectory() as folder:
         # Python looks for imports in a script's folder first. Run a copy, so that the learner's
         # modules do not hide installed ones of the same name.
@@ -173,16 +173,16 @@ def _private_step(device: torch.device) -> str:
         trainer.use_noise(noise)
         return trainer.compute.gradients_and_losses(trainer.x, [batch])[0].cpu()
 
-    clipped = gradients(device, 0.0)
+    clipped = gradients(device, noise=0.0)
     # With a noise multiplier of 1, the noise in a mean gradient should have the standard deviation
     # clip / batch_size. Rescale the noise, so that 1 is expected.
-    noise = (gradients(device, 1.0) - clipped) * job.training.batch_size / job.privacy.clip
+    noise = (gradients(device, noise=1.0) - clipped) * job.training.batch_size / job.privacy.clip
     text = f"the noise has {float(noise.std()):.1%} of its size"
     # The standard deviation of k normal values has the standard error 1 / sqrt(2k). Allow 7 such
     # errors. NaN fails too.
     if not abs(noise.std() - 1) < 7 * (2 * noise.numel()) ** -0.5:
         raise WrongResult(text)
-    return f"{_compare(clipped, gradients(CPU, 0.0))}; {text}"
+    return f"{_compare(clipped, gradients(CPU, noise=0.0))}; {text}"
 
 
 def _as_peer(algorithm: str, device: torch.device) -> str:
@@ -196,8 +196,16 @@ def _as_peer(algorithm: str, device: torch.device) -> str:
         backend.reset_peak_memory_stats(device)
         earlier_bytes = backend.memory_allocated(device)
     with tempfile.TemporaryDirectory() as folder:
-        # The arguments are job, source, data_dir, part, checkpoint_dir, resume and threads.
-        configure = partial(messages.Configure, job.to_json(), "", "", 0, folder, True, 0)
+        configure = partial(
+            messages.Configure,
+            job=job.to_json(),
+            source="",
+            data_dir="",
+            part=0,
+            checkpoint_dir=folder,
+            resume=True,
+            threads=0,
+        )
         session = Session(configure(device=str(device)), lambda working: None)
         empty = bytearray()  # the payload of a command that has none
         for number in range(1, job.training.rounds + 1):

@@ -209,7 +209,7 @@ class Influence:
         record_losses = losses(trainer.module(), x, y, objective=self._objective, portion=portion)
         # Without groups, each record is its own group.
         groups = rows if data.test_groups is None else data.test_groups[rows]
-        return _of_records(record_losses, self._objective.task, y, groups)
+        return _counted_losses(record_losses, self._objective.task, y, groups)
 
     def _script_losses(self, evaluation: Evaluation) -> Losses | None:
         """Return a script's loss for each record if it gives its outputs, else its mean loss."""
@@ -223,7 +223,7 @@ class Influence:
         task = self._objective.task
         predictions = evaluation.predictions.only(rows)
         groups = rows if predictions.groups is None else predictions.groups
-        return _of_records(
+        return _counted_losses(
             task.losses(predictions.outputs, predictions.y), task, predictions.y, groups
         )
 
@@ -233,7 +233,7 @@ class Influence:
         return chosen[:MAX_RECORDS].sort().values
 
 
-def _of_records(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses | None:
+def _counted_losses(values: Tensor, task: Task, y: Tensor, groups: Tensor) -> Losses | None:
     """Build `Losses`, or None if no record counts. In survival analysis, only records with an event
     have a loss, so only they count."""
     counted = task.strata(y) > 0 if task.has_events else slice(None)
@@ -261,10 +261,10 @@ def _verdict(gains: Tensor, mean: Mean, records: Losses, tail: float) -> str:
         return HELPS
     if -mean.value <= min_gain + mean.bound(tail):
         return UNSURE
-    return OTHER_CLASSES if any(_improved(gains, records)) else HARMS
+    return OTHER_CLASSES if any(_is_better_by_class(gains, records)) else HARMS
 
 
-def _improved(gains: Tensor, records: Losses) -> Iterator[bool]:
+def _is_better_by_class(gains: Tensor, records: Losses) -> Iterator[bool]:
     """Yield for each class whether the neighbour's model improves it."""
     task = records.task
     y = records.y

@@ -64,7 +64,7 @@ class JointModel:
         self._weight_count = self.arithmetic.weight_count  # w, the exchanged weights
         # The cached digest, and the joint weights for which it was computed.
         self._digest = ""
-        self._digested: Tensor | None = None
+        self._weights_of_digest: Tensor | None = None
         # Whether the memory's START belongs to the joint rounds, so that `drop` must remove it.
         self._has_start = False
         self.on_model_replaced()
@@ -106,12 +106,12 @@ class JointModel:
             self._algorithm.memory = without(self._algorithm.memory, START, REMAINDER)
         self._has_start = False
         self._may_be_shared = False
-        self._digested = None
+        self._weights_of_digest = None
 
     def take_in(self, mean: JointMean, round: int) -> None:
         """Complete a round: update the joint model and this peer's model from the members' mean."""
         self.arithmetic.apply_joint(mean, round)
-        self._digested = None
+        self._weights_of_digest = None
         self._has_start = True
         # The other kind of mean, from `neighbour_copies`, differs from peer to peer.
         self._may_be_shared = isinstance(mean, _JointMean)
@@ -128,9 +128,9 @@ class JointModel:
             return ""
         # The cache is valid while the memory has the same tensor. `take_in` changes that tensor in
         # place, and so clears the cache itself.
-        if start is not self._digested:
+        if start is not self._weights_of_digest:
             self._digest = digest_of(self._algorithm.memory)
-            self._digested = start
+            self._weights_of_digest = start
         return self._digest
 
     def give_state(self, digest: str) -> memoryview:

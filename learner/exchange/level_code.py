@@ -85,7 +85,7 @@ class Decoded:
         """Add `share` times the block's decoded values to `total`."""
         quads, escaped = self.streams[block.index]
         unit = self.units[block.tensor]
-        kernels.add_decoded(total, quads[: _quads_of(block)], escaped, unit, reference, share)
+        kernels.add_decoded(total, quads[: _count_quads(block)], escaped, unit, reference, share)
 
     def has_zeroed(self, block: Block) -> bool:
         """Whether a weight of the block has become zero."""
@@ -181,14 +181,14 @@ class LevelCode:
         high = 16.0
         while high - low > 0.02:
             middle = (low + high) / 2
-            if _bits_of(sample / steps_at(middle)[self._sampled_tensors]) > bits:
+            if _estimate_bits(sample / steps_at(middle)[self._sampled_tensors]) > bits:
                 low = middle
             else:
                 high = middle
         return steps_at(high)
 
 
-def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
+def _estimate_bits(in_steps: NDArray[numpy.float64]) -> float:
     """Estimate the bits for each value from a sample of magnitudes, divided by their steps."""
     counts = numpy.bincount((in_steps + 1 - ROUND_UP[: len(in_steps)]).astype(numpy.intp))
     shares = counts[counts > 0] / len(in_steps)
@@ -199,14 +199,14 @@ def _bits_of(in_steps: NDArray[numpy.float64]) -> float:
     return min(entropy + 0.125, 1.7 * entropy)
 
 
-def _quads_of(block: Block) -> int:
+def _count_quads(block: Block) -> int:
     """Count a block's quads. Its levels are padded to a multiple of WORD_LEVELS (64 bits)."""
     return math.ceil(block.size / kernels.WORD_LEVELS) * kernels.WORD_LEVELS // 4
 
 
 def _streams_of(chunk: Sequence[Block], frames: tuple[bytes, bytes]) -> list[tuple[Bytes, Levels]]:
     """Return the two streams of each block in a chunk. Raises ValueError."""
-    quads = _decompress(frames[0], [_quads_of(block) for block in chunk])
+    quads = _decompress(frames[0], [_count_quads(block) for block in chunk])
     escaped = _decompress(frames[1], [kernels.count_escapes(part) for part in quads])
     return list(zip(quads, (part.view(numpy.int8) for part in escaped), strict=True))
 

@@ -121,7 +121,7 @@ class Mixer:
             robust = self._rule(sent, stacked(received, size), weights, round)
             mixed = robust.vector if seen is None else robust.vector + (dense(own, size) - sent)
             if robust.weights is None:
-                return Mixture(mixed, None, rejected)
+                return Mixture(mixed, weights=None, rejected=rejected)
             weights = robust.weights
         else:
             # The algorithm may choose weights by the scalars, the last numbers of each message.
@@ -163,7 +163,7 @@ class Mixer:
             None if mixture.weights is None else dict(zip(received, mixture.weights, strict=True))
         )
         rejected = tuple(list(received)[index] for index in mixture.rejected)
-        return Average(mixture.vector, weights, rejected, None, received.get)
+        return Average(mixture.vector, weights, rejected, distance=None, model_of=received.get)
 
     def with_distance(
         self, average: Average[Vector], own: Vector, received: Mapping[str, Vector]

@@ -63,7 +63,7 @@ class NeighbourCopies:
 
     def encode(self, message: Vector, command: Encode) -> bytes | None:
         """Encode a message's changes. Return None unless the command names this peer's copy."""
-        if (copy := self._find(command.sender, _name_in(command.form))) is None:
+        if (copy := self._find(command.sender, _copy_name_in(command.form))) is None:
             return None
         self._copies[command.sender] = copy
         weights = self._joint.code.weights_in(message)
@@ -82,7 +82,7 @@ class NeighbourCopies:
         for arrival in (own, *others):
             read = self._joint.code.read_own if arrival is own else self._joint.code.read
             message = messages[arrival.sender] = read(arrival)
-            copy = None if message is None else self._updated(arrival, message)
+            copy = None if message is None else self._updated_copy(arrival, message)
             weights[arrival.sender] = 0.0 if copy is None else arrival.weight
             if copy is not None:
                 copies[arrival.sender] = copy
@@ -111,11 +111,11 @@ class NeighbourCopies:
             return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
-    def _updated(self, arrival: Arrival, message: Message) -> _Copy | None:
+    def _updated_copy(self, arrival: Arrival, message: Message) -> _Copy | None:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
-        old_name = _name_in(arrival.form)
+        old_name = _copy_name_in(arrival.form)
         name = f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
         if not old_name:  # a whole message
             self._copies.pop(arrival.sender, None)  # to free its memory first
@@ -139,7 +139,7 @@ class NeighbourCopies:
         return weights
 
 
-def _name_in(form: Form) -> str:
+def _copy_name_in(form: Form) -> str:
     """Name the copy that a message changes; '' for a whole message."""
     return form.name if isinstance(form, ChangesOfCopy) else ""
 

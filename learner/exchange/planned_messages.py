@@ -174,7 +174,7 @@ class MessageCode:
             return None
         exact = self._exact_of(message)
         if not (self._has_trackers and self.exact_field(exact, HAS_GRADIENT)):
-            return Message(message, exact, None)
+            return Message(message, exact, tracker=None)
         return Message(message, exact, by_block(message, self._exact.stop))
 
     def _read_changes(self, payload: Buffer, *, has_bounds: bool) -> Message | None:
@@ -247,14 +247,16 @@ class Mean:
 
     def tracker(self, block: Block) -> Floats:
         """Return a block of the mean tracker. A message without a tracker adds nothing."""
-        return _sum_of(self._trackers, block)
+        return _sum_of_trackers(self._trackers, block)
 
     def own_tracker(self, block: Block) -> Floats | None:
         """Return a block of this peer's tracker as it was sent; None if it has sent none."""
-        return None if self.own.tracker is None else _sum_of([(1.0, self.own.tracker)], block)
+        return (
+            None if self.own.tracker is None else _sum_of_trackers([(1.0, self.own.tracker)], block)
+        )
 
 
-def _sum_of(trackers: Iterable[tuple[float, Decoded | Read]], block: Block) -> Floats:
+def _sum_of_trackers(trackers: Iterable[tuple[float, Decoded | Read]], block: Block) -> Floats:
     total = numpy.zeros(block.size, numpy.float32)
     for share, tracker in trackers:
         if isinstance(tracker, Decoded):

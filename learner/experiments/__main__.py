@@ -64,8 +64,8 @@ def parser() -> argparse.ArgumentParser:
         return command
 
     _add_run(add)
-    _add_stored(add)
-    _add_drawn(add)
+    _add_store_commands(add)
+    _add_drawing_commands(add)
     split = add(
         "split", "show how a job's data is split among the peers", "split:split",
         "split job.toml --png split.png",
@@ -108,7 +108,7 @@ def _add_run(add: Any) -> None:
     run.add_argument("--quiet", action="store_true", help="no progress bar")
 
 
-def _add_stored(add: Any) -> None:
+def _add_store_commands(add: Any) -> None:
     """The commands for stored results."""
     shown = add("list", "list all stored runs", "stored_runs:list_runs", "list")
     show = add("show", "show a run: settings, figures and measures", "stored_runs:show", "show 12")
@@ -119,10 +119,10 @@ def _add_stored(add: Any) -> None:
     delete.add_argument("runs", **RUNS)
     export = add("export", "write all tables to files", "stored_runs:export", "export csv")
     export.add_argument("format", choices=("csv", "parquet"))
-    _in_store(shown, show, compare, delete, export)
+    _add_store_option(shown, show, compare, delete, export)
 
 
-def _add_drawn(add: Any) -> None:
+def _add_drawing_commands(add: Any) -> None:
     """The commands that draw stored results."""
     landscape = add(
         "landscape", "draw the loss around the models of a run", "stored_runs:landscape",
@@ -148,10 +148,10 @@ def _add_drawn(add: Any) -> None:
     )  # fmt: skip
     report.add_argument("experiment", nargs="*", help="default: all")
     report.add_argument("--html", type=Path, default=Path("report.html"))
-    _in_store(landscape, line, report)
+    _add_store_option(landscape, line, report)
 
 
-def _in_store(*commands: argparse.ArgumentParser) -> None:
+def _add_store_option(*commands: argparse.ArgumentParser) -> None:
     """Give each command the option `--out`, which names the results store."""
     for command in commands:
         command.add_argument("--out", type=Path, default=STORE, help=f"folder; default: {STORE}")

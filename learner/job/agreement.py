@@ -114,7 +114,7 @@ class History:
 
     def on_model_replaced(self, round: int) -> None:
         """Forget this peer's own training, because the new model does not contain it."""
-        self._start = _Moment(round, 0)
+        self._start = _Moment(round, trained=0)
         self._trained = 0
         self._mixed_at: dict[str, _Moment] = {}  # when this peer last mixed with each member
         # The members that have stayed in reach since they last mixed with this peer; None before
@@ -174,5 +174,5 @@ class History:
         if 2 * len(other_half) <= len(holders):
             return 0.0
         moments = [self._mixed_at.get(holder, self._start) for holder in other_half]
-        parted = max(moments, key=lambda moment: moment.round)
-        return min(1.0, (self._trained - parted.trained) / max(1, round - parted.round))
+        last_mixed = max(moments, key=lambda moment: moment.round)
+        return min(1.0, (self._trained - last_mixed.trained) / max(1, round - last_mixed.round))

@@ -99,7 +99,7 @@ def count_cells(account: Account, name: str, column: Column, cells: Cells, value
         _count_merged(account, name, column, cells, values)
         _count_shared_labels(account, name, cells)
     elif column.kind in rules.SCALED:  # numbers and dates
-        _count_limited(account, name, column, cells, values)
+        _count_bounded_or_clipped(account, name, column, cells, values)
 
 
 def _count_merged(
@@ -154,7 +154,7 @@ def has_fractions(numbers: Numbers) -> bool:
     return bool((numbers > numpy.floor(numbers)).any())
 
 
-def _count_limited(
+def _count_bounded_or_clipped(
     account: Account, name: str, column: Column, cells: Cells, values: Numbers
 ) -> None:
     """Add the numbers that are read as a limit ("<5"), or that are clipped."""
@@ -299,10 +299,10 @@ def _lost_classes(
             # two sides are the events and the censored rows.
             is_event = value in column.events
             same_side = [other for other in rows_by_class if (other in column.events) == is_event]
-            lost_alike = sum(
+            lost_on_same_side = sum(
                 counts.get(other, 0) for counts in lost_by_reason.values() for other in same_side
             )
-            if lost_alike <= (1 - MOSTLY) * sum(rows_by_class[other] for other in same_side):
+            if lost_on_same_side <= (1 - MOSTLY) * sum(rows_by_class[other] for other in same_side):
                 continue
         why = either([reason for reason, counts in lost_by_reason.items() if value in counts])
         finding = why.prefixed(

@@ -153,7 +153,7 @@ def read_time(
         times, without_time = events.followed(name, column, cells, has_event)
         if column.since:
             _note_date_codes(fitted, cells, own)
-            own = _without_real_days(own, name)
+            own = _without_confirmed_dates(own, name)
         if numpy.isnan(times).all():
             why = losses.either([reason for reason, rows in without_time.items() if rows.any()])
             fitted.problems.append(Problem(name, why.prefixed("every row has "), reasons.EMPTY))
@@ -175,7 +175,7 @@ def _note_date_codes(fitted: MatchedTable, cells: Mapping[str, Cells], own: OwnT
             fitted.note(source, suspicions.code_question(source, codes, are_numbers=False))
 
 
-def _without_real_days(own: OwnTable, name: str) -> OwnTable:
+def _without_confirmed_dates(own: OwnTable, name: str) -> OwnTable:
     """Remove the owner's confirmations that a suspicious date is real. They no longer apply once
     the column's dates have become durations.
     """

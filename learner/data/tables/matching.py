@@ -86,7 +86,7 @@ def fit(
     fitted = MatchedTable(columns)
     # Step 1: find each of the job's columns in the table. A column with lists of labels is first
     # split into one yes/no column for each label.
-    own = with_job_names(_with_matching(fitted, table, own), columns, table.columns)
+    own = with_job_names(_with_stored_matching(fitted, table, own), columns, table.columns)
     fitted.problems += label_lists.split_for_job(table, columns, own, fitted.account)
     # `headings` stays complete, while `table.columns` loses each column that has been read.
     headings = dict.fromkeys(n for n in table.columns if table.unclear.get(n) != NO_NAME)
@@ -209,7 +209,7 @@ def _handle_absent_column(
         fitted.problems.append(problem)
 
 
-def _with_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTable:
+def _with_stored_matching(fitted: MatchedTable, table: Table, own: OwnTable) -> OwnTable:
     """Apply the owner's stored matching, as far as it still holds for this table."""
     if not own.has_matching_for(table.columns):
         headings = list(own.matching["names"].values())

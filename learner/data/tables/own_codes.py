@@ -77,7 +77,7 @@ def as_meant(columns: Mapping[str, Cells], own: OwnTable) -> dict[str, Cells]:
         if chosen and (rows := rows_with_codes(cells, chosen)).any():
             rewritten[name] = _emptied(cells, rows)
     for name, convention in by_column(own.date_numbers, columns, own).items():
-        rewritten[name] = _dated(rewritten[name], convention)
+        rewritten[name] = _numbers_as_dates(rewritten[name], convention)
     for heading, cell, meaning in qualifier_answers(list(columns), own):
         if meaning != BOXES_UNKNOWN:  # the answer is a unit, perhaps with a factor
             factor, unit = multiple_in(meaning) or (1.0, meaning)
@@ -219,7 +219,7 @@ def date_text(days: float) -> str:
     return str(ORIGIN + datetime.timedelta(days)) if FIRST_DAY <= days <= LAST_DAY else ""
 
 
-def _dated(cells: Cells, convention: str) -> Cells:
+def _numbers_as_dates(cells: Cells, convention: str) -> Cells:
     """Turn a column's numbers into dates, by a `convention` in DATE_NUMBERS. Other cells stay."""
     text_cells = cells.as_texts
     numbers = numpy.array([number(text) for text in text_cells.texts], numpy.float64)

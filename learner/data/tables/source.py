@@ -192,7 +192,7 @@ def _as_written(source: str, names: Sequence[str]) -> TableSamples | None:
         return None
     y = numbers.y[:, 0] if len(names) == 1 else numbers.y
     inputs = [name.removeprefix("#").strip() for name in numbers.inputs]
-    return TableSamples(numbers.x, y, (), _normalized(inputs))
+    return TableSamples(numbers.x, y, classes=(), inputs=_normalized(inputs))
 
 
 def _interpreted(source: str, names: Sequence[str], data: Data, own: OwnTable) -> TableSamples:

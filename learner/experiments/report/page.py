@@ -85,7 +85,7 @@ def _experiment(results: Results, name: str, runs: list[StoredRun]) -> list[Any]
     if last:
         elements += _barriers(last)
         elements += _associations([measures for _, measures in last])
-        elements += _over_rounds(by_round)
+        elements += _measures_by_round(by_round)
     for run in runs:
         for surface_name, (surface_id, about) in results.surfaces(run.run).items():
             label = f"{run.spec.label or run.spec.kind}, seed {run.spec.job.seed}"
@@ -223,7 +223,7 @@ def _barriers(measured: list[tuple[StoredRun, dict[str, list[float]]]]) -> list[
     ]
 
 
-def _over_rounds(
+def _measures_by_round(
     measured: list[tuple[StoredRun, dict[int, dict[str, list[float]]]]],
 ) -> list[Any]:
     """Return a table of the CHANGING measures by round; [] unless several rounds were measured."""

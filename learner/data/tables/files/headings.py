@@ -123,7 +123,7 @@ def _count_contradictions(rows: Sequence[Row], place: int, first_sure_record: in
     """
     records = rows[first_sure_record:]
     count = 0
-    for index, cell in enumerate(map(_stated, rows[place].cells)):
+    for index, cell in enumerate(map(_value_or_empty, rows[place].cells)):
         if not cell or _is_number(cell) or any(tidy(row.cells[index]) == cell for row in records):
             continue
         column = _column(records, index)
@@ -139,7 +139,7 @@ def _count_fits(row: Row, records: Sequence[Row]) -> int:
     """Count the cells of a row that are like those of the `records`. Columns with a single value
     are skipped: a survey writes an option's label both in the subheading and in the records."""
     count = 0
-    for index, cell in enumerate(map(_stated, row.cells)):
+    for index, cell in enumerate(map(_value_or_empty, row.cells)):
         if cell and len(set(column := _column(records, index))) > 1:
             count += cell in column or (_is_number(cell) and are_amounts(column))
     return count
@@ -159,10 +159,10 @@ def _is_foreign_to(column: Sequence[str], cell: str) -> bool:
 
 def _column(rows: Sequence[Row], index: int) -> list[str]:
     """Return a column's cells without the missing values."""
-    return [cell for row in rows if (cell := _stated(row.cells[index]))]
+    return [cell for row in rows if (cell := _value_or_empty(row.cells[index]))]
 
 
-def _stated(cell: str) -> str:
+def _value_or_empty(cell: str) -> str:
     """Return a tidy cell, or '' for a missing value."""
     cell = tidy(cell)
     return "" if is_missing(cell) or is_missing_word(cell) else cell

@@ -55,7 +55,9 @@ def read(packed: Packed) -> Contents:
             cells.append(value)
         lines.append(line)
     # Convert one column at a time, and drop its Python objects, to need less memory.
-    contents = Contents([], [], [], lines=lambda rows: [lines[row] for row in rows])
+    contents = Contents(
+        names=[], columns=[], notes=[], lines=lambda rows: [lines[row] for row in rows]
+    )
     for key in [*columns]:
         cells = columns.pop(key)
         name = tidy(_encodable(key))

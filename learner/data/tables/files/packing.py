@@ -135,7 +135,7 @@ class Packed:
                 chunk := unpacked.read(CHUNK_BYTES)
             ):
                 count += len(chunk)
-                sizes.check_unpacked(count, 0)
+                sizes.check_unpacked(count, size_bytes=0)
 
     @contextmanager
     def _unpacking(self, file: IO[bytes]) -> Iterator[IO[bytes]]:

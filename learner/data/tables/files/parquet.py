@@ -202,7 +202,7 @@ def _contents(fields: Fields, columns: list[Any]) -> Contents:
     freed."""
     import pyarrow
 
-    contents = Contents([], [], [], mark=".")
+    contents = Contents(names=[], columns=[], notes=[], mark=".")
     for name, kind in fields:
         left_out = LeftOutNote(f"{name}: {kind} is no single value in each row: left out", name)
         if pyarrow.types.is_nested(kind):

@@ -61,7 +61,7 @@ def find_header(rows: Sequence[Row]) -> Header | None:
     headers = []
     for place, next_place in itertools.pairwise([*places, end]):
         table = _same_width(rows[place + 1 : next_place])
-        headers.append(Header(_first_of_names(rows, place), _filled(rows[place]), len(table)))
+        headers.append(Header(_first_line_of_names(rows, place), _filled(rows[place]), len(table)))
     return max(headers, key=lambda header: header.rank, default=None)
 
 
@@ -86,7 +86,7 @@ def is_inside_table(rows: Sequence[Row], place: int, *, names_at: int) -> bool:
         return named_above > named_here
     # Both name equally many. The line begins a new table if an empty line is above it, or if an
     # earlier line has a name and a value, as in a preamble.
-    return not _follows_gap(rows, place) and not any(map(_is_labelled, rows[:place]))
+    return not _follows_gap(rows, place) and not any(map(_is_name_and_value, rows[:place]))
 
 
 def footer_length(rows: Sequence[Row]) -> int:
@@ -97,7 +97,7 @@ def footer_length(rows: Sequence[Row]) -> int:
     for count in range(1, min(MAX_FOOTER_LINES, len(rows) - 1) + 1):
         row = rows[-count]
         filled = _filled(row)
-        if filled > PAIR or (2 * filled > len(row.cells) and not _is_labelled(row)):
+        if filled > PAIR or (2 * filled > len(row.cells) and not _is_name_and_value(row)):
             break
         if _follows_gap(rows, len(rows) - count):
             length = count
@@ -113,7 +113,7 @@ def _fits(rows: Sequence[Row], place: int) -> bool:
     """Whether the row at `place` is the header of those below it."""
     row = rows[place]
     # 1. The row itself.
-    if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_labelled(row):
+    if has_numbers(row.cells) or place + MIN_ROWS >= len(rows) or _is_name_and_value(row):
         return False
     width = len(rows[place + 1].cells)
     # It names more than half of the columns, and at least two. Its width may be off by one, because
@@ -154,7 +154,7 @@ def _is_widest(rows: Sequence[Row], place: int) -> bool:
     return all(_filled(rows[above]) < filled for above in reversed(range(place)))
 
 
-def _first_of_names(rows: Sequence[Row], place: int) -> int:
+def _first_line_of_names(rows: Sequence[Row], place: int) -> int:
     """Return the place of the first of several lines of names that end at `place`. For example, a
     line of units fits as a header, but the real names are above it.
     """
@@ -162,7 +162,7 @@ def _first_of_names(rows: Sequence[Row], place: int) -> int:
     while not _follows_gap(rows, place):
         above = rows[place - 1]
         is_as_full = len(above.cells) == len(header.cells) and _filled(above) >= _filled(header)
-        if not is_as_full or has_numbers(above.cells) or _is_labelled(above):
+        if not is_as_full or has_numbers(above.cells) or _is_name_and_value(above):
             break
         place -= 1
     return place
@@ -182,12 +182,12 @@ def are_amounts(cells: Sequence[str]) -> bool:
 
 def _is_record(row: Row, width: int, numeric: Sequence[int]) -> bool:
     """Whether a line could be a row of a table that has amounts in the `numeric` columns."""
-    if len(row.cells) != width or 2 * _filled(row) <= width or _is_labelled(row):
+    if len(row.cells) != width or 2 * _filled(row) <= width or _is_name_and_value(row):
         return False
     return any(AMOUNT.fullmatch(tidy(row.cells[index])) for index in numeric)
 
 
-def _is_labelled(row: Row) -> bool:
+def _is_name_and_value(row: Row) -> bool:
     """Whether a line has a name and a value, such as 'Study:', 'Example'. A header with a colon
     after every name does not count.
     """

@@ -53,7 +53,7 @@ class _Lines:
 
     def __init__(self, lines: Iterable[str], most: int) -> None:
         self._new = iter(lines)
-        self._again = deque[str]()  # the lines that were taken back; they come first
+        self._taken_back = deque[str]()  # these lines come first
         self._most = most
         self.taken: list[str] = []  # the caller empties this before each row
         self.has_ended = False  # whether the lines have ended, really or not, in the current row
@@ -69,7 +69,7 @@ class _Lines:
         if self._length > self._most:
             line = ""
         else:
-            line = self._again.popleft() if self._again else next(self._new, "")
+            line = self._taken_back.popleft() if self._taken_back else next(self._new, "")
         if not line:
             self.has_ended = True
             raise StopIteration
@@ -78,7 +78,7 @@ class _Lines:
         return line
 
     def take_back(self, lines: Sequence[str]) -> None:
-        self._again.extendleft(reversed(lines))
+        self._taken_back.extendleft(reversed(lines))
 
 
 def rows_in(

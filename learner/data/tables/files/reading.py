@@ -196,7 +196,12 @@ def _workbook(packed: packing.Packed, preparation: int) -> Contents:
         raise Unclear(Message.of(error)) from None
     rows = dict(filled)
     table = table_rows(((number, _AsTexts(cells)) for number, cells in filled), preparation)
-    contents = Contents([], [], [*table.notes], lines=lambda some: [table.lines[n] for n in some])
+    contents = Contents(
+        names=[],
+        columns=[],
+        notes=[*table.notes],
+        lines=lambda some: [table.lines[n] for n in some],
+    )
     below = [rows[line] for line in table.lines]
     for place, name in enumerate(table.names):
         contents.add(name, [_sheet_cell(row[place]) for row in below])

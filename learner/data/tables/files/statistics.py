@@ -106,7 +106,7 @@ def read(packed: Packed, form: str) -> Contents:
             Message(f"is no readable file of {program} ({reason})", "save it as .csv")
         ) from None
     # Unpack what `_column_for_parent` has packed.
-    contents = Contents([], [], notes)
+    contents = Contents(names=[], columns=[], notes=notes)
     partly_labelled = []
     for name, shown_as, numbers, texts, places, labels, description in columns:
         contents.names.append(tidy(name))

@@ -85,7 +85,9 @@ class TextFile:
         column's texts as they are in the file.
         """
         form = self.form
-        contents = Contents([*form.names], [], [*self.notes], separator=form.separator)
+        contents = Contents(
+            names=[*form.names], columns=[], notes=[*self.notes], separator=form.separator
+        )
         # If pyarrow has read fractions with this decimal mark, it holds for the texts too.
         # Otherwise the caller finds the mark from the texts.
         contents.mark = form.decimal if "double" in form.types else None
@@ -166,7 +168,7 @@ def read_through(
         if len(met.rejected) >= MAX_REJECTED:
             # Too many lines were rejected. This call raises Unclear, with their line numbers.
             _remarks(packed, form, met, survey)
-        form = _other_form(form, failure)
+        form = _form_for_retry(form, failure)
         retries += 1
         if retries > MAX_SURPRISES:
             form = replace(form, types=("text",) * len(form.types))
@@ -344,10 +346,10 @@ class Texts:
 
     def cells(self) -> Cells:
         """The whole column."""
-        return Cells(None, tuple(self._known), self._places.whole)
+        return Cells(texts=tuple(self._known), places=self._places.whole)
 
 
-def _other_form(form: Form, error: str) -> Form:
+def _form_for_retry(form: Form, error: str) -> Form:
     """Return the form with which to try again after pyarrow's error. Raises Unclear."""
     if "invalid UTF8" in error and form.encoding != WINDOWS:
         return replace(form, encoding=WINDOWS)

@@ -93,7 +93,7 @@ def find_form(packed: Packed, decimal: str, preparation: int) -> Form:
     text, encoding = _decoded(raw)
     notes = []
     if encoding == WINDOWS:
-        line = _line_of_other_text(raw)
+        line = _first_non_utf8_line(raw)
         notes.append(f"line {line} is not UTF-8: read as Windows text; check its accents")
     # 2. The separator. Excel may write a first line that names it, such as "sep=;".
     sep_line = re.match(r'"?sep=(.)"?\s*\n', text)
@@ -223,7 +223,7 @@ def _decoded(raw: bytes) -> tuple[str, str]:
     return text.replace("\r\n", "\n").replace("\r", "\n"), encoding
 
 
-def _line_of_other_text(raw: bytes) -> int:
+def _first_non_utf8_line(raw: bytes) -> int:
     """Return the number of the first line that is not valid UTF-8."""
     try:
         codecs.getincrementaldecoder("utf-8")().decode(raw)
@@ -319,7 +319,7 @@ def _has_codes(cells: Iterable[str]) -> bool:
 def _shows_decimal_mark(cells: Sequence[str]) -> bool:
     """Whether the cells tell the decimal mark without a hint from the separator."""
     try:
-        return bool(decimal_mark(cells, ""))
+        return bool(decimal_mark(cells, separator=""))
     except Unclear:
         return False
 

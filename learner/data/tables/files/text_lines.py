@@ -162,7 +162,7 @@ def _rows(packed: Packed, form: Form) -> Iterator[Row]:
     encoding are kept, except in UTF-16, so that pyarrow still reports them in a `mended` file.
     """
     errors = "replace" if form.encoding.startswith("utf-16") else "surrogateescape"
-    with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, "") as text:
+    with packed.opened() as file, io.TextIOWrapper(file, form.encoding, errors, newline="") as text:
         lines = iter(lambda: text.readline(MAX_BLOCK_BYTES), "")
         below = itertools.islice(lines, form.begin, None)
         width = len(form.names)
