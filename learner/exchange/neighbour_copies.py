@@ -4,8 +4,7 @@ Theory of operation. A peer and all its neighbours keep a copy of that peer's we
 message either has compressed changes of the copy, or is whole and replaces the copy. Each peer then
 adds to its model the mean of all copies, minus its own copy (CHOCO-SGD, Koloskova et al., 2019). So
 what compression has left out is sent later, and the mean of all models is preserved. The rest of
-the round is as in `learner.algorithms.joint`, with the mean of the copies in place of the joint
-model.
+the round is as in `joint_model`, with the mean of the copies in place of the joint model.
 
 Rules kept here:
 - a copy's *name* is a checksum of the messages that have made it. A peer sends changes only if all
@@ -47,7 +46,9 @@ class NeighbourCopies:
     """One peer's copies, including that of its own weights."""
 
     def __init__(self, joint: JointModel) -> None:
-        self._joint = joint  # runs the rest of a round, also without a joint model
+        # Its `code` encodes and decodes messages. Its `arithmetic` cuts the weights into *blocks*,
+        # which are short ranges. Both work without a joint model.
+        self._joint = joint
         self._count = joint.arithmetic.weight_count  # k, the number of exchanged weights
         self._copies: dict[str, _Copy] = {}  # by sender
 
@@ -62,7 +63,7 @@ class NeighbourCopies:
 
     def encode(self, message: Vector, command: Encode) -> bytes | None:
         """Encode a message's changes. Return None unless the command names this peer's copy."""
-        if (copy := self._find(command.sender, _name_in(command.form))) is None:
+        if (copy := self._find(command.sender, _copy_name_in(command.form))) is None:
             return None
         self._copies[command.sender] = copy
         weights = self._joint.code.weights_in(message)
@@ -81,7 +82,7 @@ class NeighbourCopies:
         for arrival in (own, *others):
             read = self._joint.code.read_own if arrival is own else self._joint.code.read
             message = messages[arrival.sender] = read(arrival)
-            copy = None if message is None else self._updated(arrival, message)
+            copy = None if message is None else self._updated_copy(arrival, message)
             weights[arrival.sender] = 0.0 if copy is None else arrival.weight
             if copy is not None:
                 copies[arrival.sender] = copy
@@ -89,6 +90,7 @@ class NeighbourCopies:
         mean = _MeanOfCopies(messages, weights, copies, me=own.sender, code=self._joint.code)
 
         def model_of(sender: str) -> Tensor | None:
+            """Return a sender's copy, followed by its buffers, such as BatchNorm statistics."""
             buffers = mean.valid[sender].exact[: self._joint.arithmetic.algorithm.fragments.exact]
             if sender not in copies:
                 return None
@@ -109,13 +111,13 @@ class NeighbourCopies:
             return _Copy(self._copy_of(self._joint.arithmetic.reference().values), name)
         return None
 
-    def _updated(self, arrival: Arrival, message: Message) -> _Copy | None:
+    def _updated_copy(self, arrival: Arrival, message: Message) -> _Copy | None:
         """Apply a message to its sender's copy, perhaps in place, and return the new copy. Return
         None if the changes refer to a copy that this peer does not have.
         """
-        old_name = _name_in(arrival.form)
+        old_name = _copy_name_in(arrival.form)
         name = f"{zlib.crc32(arrival.payload, zlib.crc32(old_name.encode())):08x}"
-        if not old_name:
+        if not old_name:  # a whole message
             self._copies.pop(arrival.sender, None)  # to free its memory first
             return _Copy(self._copy_of(by_block(message.whole)), name)
         if (copy := self._find(arrival.sender, old_name)) is None:
@@ -129,6 +131,7 @@ class NeighbourCopies:
         return _Copy(copy.weights, name)
 
     def _copy_of(self, read: Read) -> Floats:
+        """Collect the blocks that `read` returns in a new array."""
         weights = numpy.empty(self._count, numpy.float32)
         self._joint.arithmetic.blocks.map(
             lambda block: numpy.copyto(weights[block.part], read(block))
@@ -136,15 +139,15 @@ class NeighbourCopies:
         return weights
 
 
-def _name_in(form: Form) -> str:
+def _copy_name_in(form: Form) -> str:
     """Name the copy that a message changes; '' for a whole message."""
     return form.name if isinstance(form, ChangesOfCopy) else ""
 
 
 class _MeanOfCopies(Mean):
-    """The `JointMean` of a peer and its neighbours. This peer's copy is the first."""
+    """The weighted mean of a peer's and its neighbours' copies. This peer's copy is the first."""
 
-    is_new_model = False
+    is_new_model = False  # so `scaffold` keeps its momentum
 
     def __init__(
         self,
@@ -163,8 +166,8 @@ class _MeanOfCopies(Mean):
         ]
 
     def mix(self, block: Block, own: Floats) -> Floats:
-        """See `JointMean`. This peer keeps what compression has not sent: how its weights differ
-        from its copy."""
+        """Return a block of the mean. Overwrite this peer's weights `own` with the mean plus what
+        is not sent yet, or with the mean alone if its message has no mixing weight."""
         models = [(share, model[block.part]) for share, model in self._models]
         mean = weighted_mean(models)
         own[:] = mean + (own - models[0][1]) if self.is_own_counted else mean

@@ -20,6 +20,7 @@ RECOVER = (
     "the store's results.sqlite is damaged. To get back what can be read: sqlite3 results.sqlite"
     " .recover | sqlite3 recovered.sqlite; then give the new file the old name"
 )
+# The options of an argument that names stored runs.
 RUNS: dict[str, Any] = {
     "nargs": "+",
     "metavar": "RUN",
@@ -32,7 +33,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     input."""
     options = parser().parse_args(arguments)
     escape_output()  # experiments, stores and data may come from other people
-    # Imported here, because it loads PyTorch, and --help should not wait for it.
+    # Import the command's module only now: it loads PyTorch, and --help should not wait for that.
     module, _, function = options.act.partition(":")
     act = getattr(importlib.import_module(f"learner.experiments.commands.{module}"), function)
     try:
@@ -53,7 +54,7 @@ def parser() -> argparse.ArgumentParser:
     commands = top.add_subparsers(required=True, metavar="COMMAND")
 
     def add(name: str, help: str, act: str, *examples: str) -> argparse.ArgumentParser:
-        """`act` is MODULE:FUNCTION in learner.experiments.commands."""
+        """Add a subcommand. `act` names its function as MODULE:FUNCTION, in `commands`."""
         command: argparse.ArgumentParser = commands.add_parser(
             name, help=help, description=f"{help[0].upper()}{help[1:]}.",
             formatter_class=argparse.RawDescriptionHelpFormatter,
@@ -63,8 +64,8 @@ def parser() -> argparse.ArgumentParser:
         return command
 
     _add_run(add)
-    _add_stored(add)
-    _add_drawn(add)
+    _add_store_commands(add)
+    _add_drawing_commands(add)
     split = add(
         "split", "show how a job's data is split among the peers", "split:split",
         "split job.toml --png split.png",
@@ -107,7 +108,7 @@ def _add_run(add: Any) -> None:
     run.add_argument("--quiet", action="store_true", help="no progress bar")
 
 
-def _add_stored(add: Any) -> None:
+def _add_store_commands(add: Any) -> None:
     """The commands for stored results."""
     shown = add("list", "list all stored runs", "stored_runs:list_runs", "list")
     show = add("show", "show a run: settings, figures and measures", "stored_runs:show", "show 12")
@@ -118,10 +119,10 @@ def _add_stored(add: Any) -> None:
     delete.add_argument("runs", **RUNS)
     export = add("export", "write all tables to files", "stored_runs:export", "export csv")
     export.add_argument("format", choices=("csv", "parquet"))
-    _in_store(shown, show, compare, delete, export)
+    _add_store_option(shown, show, compare, delete, export)
 
 
-def _add_drawn(add: Any) -> None:
+def _add_drawing_commands(add: Any) -> None:
     """The commands that draw stored results."""
     landscape = add(
         "landscape", "draw the loss around the models of a run", "stored_runs:landscape",
@@ -147,10 +148,11 @@ def _add_drawn(add: Any) -> None:
     )  # fmt: skip
     report.add_argument("experiment", nargs="*", help="default: all")
     report.add_argument("--html", type=Path, default=Path("report.html"))
-    _in_store(landscape, line, report)
+    _add_store_option(landscape, line, report)
 
 
-def _in_store(*commands: argparse.ArgumentParser) -> None:
+def _add_store_option(*commands: argparse.ArgumentParser) -> None:
+    """Give each command the option `--out`, which names the results store."""
     for command in commands:
         command.add_argument("--out", type=Path, default=STORE, help=f"folder; default: {STORE}")
 
